@@ -126,7 +126,7 @@ pub struct Node {
     pub avoids_leading: bool,
 }
 
-/// A log and its replicas. Lists of nodes are sorted.
+/// A log and its replicas. Lists of nodes are sorted, except those that a Kafka client has given.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Log {
     /// The name that clients use.
@@ -174,6 +174,34 @@ pub struct Log {
     /// The restores and recoveries that may have cut it, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restores: Vec<RestorePoint>,
+    /// The nodes that a Kafka client has chosen, the preferred leader first. Some may have been replaced
+    /// since. This and the next two are stored from [`Level::V3`] on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub assigned: Vec<NodeId>,
+    /// It has three replicas for a replication factor of 2, so that it survives the loss of one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_spare: bool,
+    /// Set until it and its kept log have moved.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub reassignment: Option<Reassignment>,
+}
+
+/// A move that a Kafka client has asked for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reassignment {
+    /// The voters to which a cancellation returns.
+    pub from: Vec<NodeId>,
+    /// The next [`Log::assigned`].
+    pub to: Vec<NodeId>,
+}
+
+/// The replication factor that gets a spare replica.
+pub const SPARED_FACTOR: usize = 2;
+
+/// The replication factor of a log with this many voters. A recovery can leave one without its spare.
+#[must_use]
+pub fn replication_factor(voter_count: usize, has_spare: bool) -> usize {
+    voter_count - usize::from(has_spare && voter_count == SPARED_FACTOR + 1)
 }
 
 /// Where a restore or recovery has cut a log. Earlier readers may know other records from there on.
@@ -342,6 +370,34 @@ impl Log {
             voters,
             ..Self::default()
         }
+    }
+
+    /// Its replicas as Kafka's clients see them, before a reassignment in progress. They are as many as
+    /// the replication factor, also during other moves. Without an assignment, the leader is first.
+    #[must_use]
+    pub fn declared_replicas(&self, leader: Option<NodeId>) -> Vec<NodeId> {
+        let (mut nodes, voters) = match &self.reassignment {
+            Some(it) => (it.from.clone(), &it.from),
+            None => (self.holders.clone(), &self.voters),
+        };
+        nodes.sort_by_key(|node| {
+            let position = self.assigned.iter().position(|it| it == node);
+            let position = position.unwrap_or(usize::MAX);
+            (position, Some(*node) != leader, !voters.contains(node))
+        });
+        nodes.truncate(replication_factor(voters.len(), self.has_spare));
+        nodes
+    }
+
+    /// The same, after the replicas that a reassignment moves it to.
+    #[must_use]
+    pub fn listed_replicas(&self, leader: Option<NodeId>) -> Vec<NodeId> {
+        let Some(Reassignment { to, .. }) = &self.reassignment else {
+            return self.declared_replicas(leader);
+        };
+        let leaving = self.declared_replicas(None).into_iter();
+        let leaving = leaving.filter(|it| !to.contains(it));
+        to.iter().copied().chain(leaving).collect()
     }
 
     /// Its name in messages.

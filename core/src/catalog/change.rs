@@ -1,5 +1,6 @@
 //! What an operator can ask for, and the plan or refusal that comes back.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -92,6 +93,12 @@ pub enum Change {
     CreateTopic(Vec<String>, LogOptions, SettingChanges),
     #[doc(hidden)]
     AlterTopic(Vec<String>, LogOptions, SettingChanges),
+    /// Like `CreateTopic`, with the nodes of each log.
+    #[doc(hidden)]
+    CreateAssigned(Vec<String>, LogOptions, SettingChanges, Vec<Vec<NodeId>>),
+    /// Moves logs to these nodes. An empty list cancels a log's reassignment.
+    #[doc(hidden)]
+    Reassign(BTreeMap<String, Vec<NodeId>>),
 }
 
 impl Change {
@@ -125,6 +132,21 @@ impl Change {
             _ => self,
         }
     }
+
+    /// Makes a creation put each log on these nodes, of which the first is its preferred leader.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_assignment(self, nodes: Vec<Vec<NodeId>>) -> Self {
+        match self {
+            Self::CreateLogs(names, options) => {
+                Self::CreateAssigned(names, options, SettingChanges::new(), nodes)
+            }
+            Self::CreateTopic(names, options, settings) => {
+                Self::CreateAssigned(names, options, settings, nodes)
+            }
+            _ => self,
+        }
+    }
 }
 
 /// The settings of a log. Those that are not set keep their default or current value.
@@ -133,6 +155,8 @@ impl Change {
 #[must_use]
 pub struct LogOptions {
     pub(super) replicas: Option<usize>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) has_spare: bool,
     /// `u64::MAX` lifts the limit.
     retain_seconds: Option<u64>,
     retain_bytes: Option<u64>,
@@ -155,6 +179,12 @@ impl LogOptions {
             replicas: Some(count),
             ..self
         }
+    }
+
+    /// Counts one of three `replicas` as a spare. It has no effect below feature level 3.
+    #[doc(hidden)]
+    pub fn spare(self, has_spare: bool) -> Self {
+        Self { has_spare, ..self }
     }
 
     /// Deletes records after this age, rounded up to seconds. `None`, the default, keeps them.

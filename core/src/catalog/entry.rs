@@ -86,6 +86,12 @@ pub enum Edit {
         /// The wanted number of replicas, from level 2 on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         wanted: Option<u8>,
+        /// From level 3 on.
+        #[serde(default, skip_serializing_if = "is_default")]
+        has_spare: bool,
+        /// Each log's nodes are its assignment, and then its spare. From level 3 on.
+        #[serde(default, skip_serializing_if = "is_default")]
+        is_assigned: bool,
         /// From level 2 on.
         #[serde(default, skip_serializing_if = "is_default")]
         granularity: Granularity,
@@ -108,6 +114,9 @@ pub enum Edit {
         /// The wanted numbers of replicas, from level 2 on.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         wanted: Vec<(GroupId, u8)>,
+        /// For the logs in `wanted`, which also lose their assignments. From level 3 on.
+        #[serde(default, skip_serializing_if = "is_default")]
+        has_spare: bool,
         /// The argument of `Granularity::changed` for these logs, from level 2 on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         granularity: Option<(Granularity, Vec<GroupId>)>,
@@ -149,6 +158,13 @@ pub enum Edit {
         bytes_per_second: Option<u64>,
     },
     Move(Moves),
+    /// Starts reassignments, or joins those that are running. From level 3 on.
+    Reassign {
+        /// It has a target for each of the logs and their kept logs.
+        moves: Moves,
+        /// Each log's new assignment. An empty one cancels.
+        logs: Vec<(GroupId, Vec<u16>)>,
+    },
     Cancel {
         operation: u64,
     },
@@ -230,12 +246,14 @@ impl Roster {
         nodes.iter().map(position).collect()
     }
 
+    pub(super) fn in_order(&self, positions: &[u16]) -> Option<Vec<NodeId>> {
+        let node = |at: &u16| self.0.get(usize::from(*at)).copied();
+        positions.iter().map(node).collect()
+    }
+
     /// The sorted nodes at these positions; `None` unless they form a voter set.
     pub(super) fn resolve(&self, positions: &[u16]) -> Option<Vec<NodeId>> {
-        let nodes = positions
-            .iter()
-            .map(|at| self.0.get(usize::from(*at)).copied());
-        let mut nodes: Vec<NodeId> = nodes.collect::<Option<_>>()?;
+        let mut nodes = self.in_order(positions)?;
         nodes.sort_unstable();
         nodes.dedup();
         (nodes.len() == positions.len() && (1..=VOTER_COUNT_MAX).contains(&nodes.len()))

@@ -23,6 +23,7 @@ mod moves;
 mod names;
 mod place;
 mod plan;
+mod reassign;
 mod recover;
 pub mod request;
 mod restore;
@@ -59,7 +60,9 @@ use crate::lease::Leases;
 pub use crate::limits::NODE_COUNT_MAX;
 use crate::limits::SHARD_COUNT_MAX;
 pub use crate::topology::era_of;
-use crate::topology::{CATALOG, CATALOG_NAME, Compaction, Level, Log, Node, Topology, is_default};
+use crate::topology::{
+    CATALOG, CATALOG_NAME, Compaction, Level, Log, Node, Topology, is_default, replication_factor,
+};
 
 /// Operations kept for `member history`.
 const HISTORY_COUNT_MAX: usize = 1024;
@@ -369,6 +372,8 @@ impl Catalog {
                 logs,
                 retention,
                 wanted,
+                has_spare,
+                is_assigned,
                 granularity,
                 mut settings,
                 compaction,
@@ -376,7 +381,13 @@ impl Catalog {
             } => {
                 let first = self.topology.next_group;
                 self.check_settings(first, &settings)?;
-                for mut log in self.check_new_logs(&nodes, &logs, compaction)? {
+                let checked = self.check_new_logs(&nodes, &logs, compaction)?;
+                for (mut log, NewLog(.., places)) in checked.into_iter().zip(&logs) {
+                    log.has_spare = has_spare;
+                    if is_assigned {
+                        log.assigned = nodes.in_order(places).expect("they are checked");
+                        (log.assigned).truncate(replication_factor(places.len(), has_spare));
+                    }
                     (log.retention, log.granularity) = (retention, granularity);
                     log.settings = std::mem::take(&mut settings);
                     log.record_size_max = record_size_max;
@@ -403,6 +414,7 @@ impl Catalog {
                 retention,
                 moves,
                 wanted,
+                has_spare,
                 granularity,
                 settings,
                 compaction,
@@ -414,6 +426,9 @@ impl Catalog {
                 };
                 for (group, count) in wanted {
                     self.set_wanted_count(group, count);
+                    self.alter(group, |log| {
+                        (log.assigned, log.has_spare) = (Vec::new(), has_spare)
+                    });
                 }
                 for (limits, groups) in retention {
                     for group in groups {
@@ -443,6 +458,7 @@ impl Catalog {
                 return Ok(outcome);
             }
             Edit::Move(moves) => return self.start(time, summary, moves),
+            Edit::Reassign { moves, logs } => return self.reassign(time, summary, &moves, &logs),
             Edit::Cancel { operation } => return self.cancel(time, operation),
             Edit::Register {
                 node,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::entry::Moves;
 use super::{Catalog, Operation, OperationState, Outcome, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
-use crate::topology::{CATALOG, Level, Settled};
+use crate::topology::{CATALOG, Level, Settled, is_default};
 
 /// Moves in progress. Each batch costs every node a few writes of the catalog file.
 const ACTIVE_COUNT_MAX: usize = 256;
@@ -29,6 +29,9 @@ pub(super) struct Move {
     awaits: Option<u64>,
 }
 
+/// A log, its new voters, and the bytes to copy.
+pub(super) type Target = (GroupId, Vec<NodeId>, u64);
+
 /// The operation in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Running {
@@ -36,9 +39,12 @@ pub(super) struct Running {
     pub(super) adding: Vec<NodeId>,
     pub(super) leaving: Vec<NodeId>,
     pub(super) automatic: Option<Vec<NodeId>>,
-    pub(super) pending: VecDeque<(GroupId, Vec<NodeId>, u64)>,
+    pub(super) pending: VecDeque<Target>,
     /// The moves that it has started, with their bytes.
     pub(super) active: BTreeMap<GroupId, u64>,
+    /// Further reassignments may join it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_reassignment: bool,
 }
 
 impl Catalog {
@@ -97,31 +103,32 @@ impl Catalog {
             .map_or(&self.topology.logs[&group].voters, |it| &it.from)
     }
 
+    /// `None` unless all targets are voter sets of nodes that stay.
+    pub(super) fn resolve_targets(&self, moves: &Moves) -> Option<VecDeque<Target>> {
+        let stays =
+            |node: &NodeId| self.members.contains_key(node) && !moves.leaving.contains(node);
+        let resolve = |(group, to, size): &(GroupId, Vec<u16>, u64)| {
+            let to = moves.nodes.resolve(to).filter(|to| to.iter().all(stays))?;
+            Some((*group, to, *size))
+        };
+        moves.targets.iter().map(resolve).collect()
+    }
+
     pub(super) fn start(
         &mut self,
         time: UnixSeconds,
         summary: String,
         moves: Moves,
     ) -> Result<Outcome, Refusal> {
+        let pending = (self.resolve_targets(&moves))
+            .filter(|_| self.running.is_none())
+            .ok_or_else(Refusal::outdated)?;
         let Moves {
-            nodes,
-            targets,
             adding,
             leaving,
             automatic,
+            ..
         } = moves;
-        let stays = |node: &NodeId| self.members.contains_key(node) && !leaving.contains(node);
-        let resolve = |(group, to, size): &(GroupId, Vec<u16>, u64)| {
-            Some((
-                *group,
-                nodes.resolve(to).filter(|to| to.iter().all(stays))?,
-                *size,
-            ))
-        };
-        let pending: Option<VecDeque<_>> = targets.iter().map(resolve).collect();
-        let pending = pending
-            .filter(|_| self.running.is_none())
-            .ok_or_else(Refusal::outdated)?;
         self.store_wanted_counts();
         for (_, member) in self
             .members
@@ -142,6 +149,7 @@ impl Catalog {
             automatic,
             pending,
             active: BTreeMap::new(),
+            is_reassignment: false,
         });
         Ok(Outcome::Operation(id))
     }
@@ -155,6 +163,7 @@ impl Catalog {
         for group in running.active.into_keys() {
             self.begin_move(group, self.origin_of(group).to_vec());
         }
+        self.reverse_reassignments();
         for node in running.adding {
             let is_used = self
                 .topology
@@ -198,6 +207,9 @@ impl Catalog {
                 .active
                 .retain(|group, _| self.moves.contains_key(group));
             self.begin_batch(&mut running);
+            if running.is_reassignment {
+                self.complete_reassignments(&running);
+            }
             let left = running
                 .pending
                 .iter()
@@ -294,6 +306,6 @@ impl Catalog {
     }
 }
 
-fn total<'a>(sizes: impl Iterator<Item = &'a u64>) -> u64 {
+pub(super) fn total<'a>(sizes: impl Iterator<Item = &'a u64>) -> u64 {
     sizes.fold(0, |sum, size| sum.saturating_add(*size))
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use super::{Catalog, Disk, Health};
 use crate::id::{GroupId, NodeId, ShardId};
-use crate::topology::CATALOG;
+use crate::topology::{CATALOG, SPARED_FACTOR};
 
 #[derive(Debug)]
 struct Candidate<'a> {
@@ -151,9 +151,31 @@ impl<'a> Placer<'a> {
         }
     }
 
-    /// Places a new log. There must be `count` nodes.
-    pub(super) fn create(&mut self, count: usize) -> (ShardId, Vec<NodeId>) {
-        let mut voters = Vec::new();
+    /// The number of replicas for an assignment of this many nodes.
+    pub(super) fn replica_count(&self, factor: usize) -> usize {
+        factor + usize::from(factor == SPARED_FACTOR && self.node_count() > factor)
+    }
+
+    /// The voters for an assignment. A working replica is the best spare, because it needs no copy.
+    pub(super) fn with_spare(&self, group: GroupId, assigned: &[NodeId]) -> Vec<NodeId> {
+        let mut voters = assigned.to_vec();
+        if self.replica_count(voters.len()) > voters.len() {
+            let log = &self.catalog.topology.logs[&group];
+            let present = self.catalog.origin_of(group).iter().copied();
+            let spare = present
+                .filter(|it| !voters.contains(it) && self.health.is_live(group, *it))
+                .min_by_key(|it| log.assigned.contains(it));
+            voters.extend(spare.or_else(|| self.best(&voters, self.copy_size(group))));
+        }
+        voters
+    }
+
+    /// Places a new log on `voters`, and on further nodes up to `count`. There must be that many.
+    pub(super) fn create(
+        &mut self,
+        mut voters: Vec<NodeId>,
+        count: usize,
+    ) -> (ShardId, Vec<NodeId>) {
         while voters.len() < count {
             voters.push(self.best(&voters, |_| 0).expect("there are enough nodes"));
         }
@@ -232,7 +254,7 @@ impl<'a> Placer<'a> {
     }
 
     /// Moves replicas until no single move spreads a log over more racks, or evens out two nodes.
-    /// Logs with a failed replica stay, and so does a log's only copy.
+    /// Logs with a failed replica or an assignment stay, and so does a log's only copy.
     pub(super) fn balance(&mut self) {
         let is_intact = |(group, voters): &(&GroupId, &Vec<NodeId>)| {
             voters.len() > 1 && voters.iter().all(|it| self.health.is_live(**group, *it))
@@ -243,6 +265,7 @@ impl<'a> Placer<'a> {
             .filter(is_intact)
             .map(|(group, _)| *group)
             .filter(|group| !self.is_kept(*group))
+            .filter(|group| self.catalog.topology.logs[group].assigned.is_empty())
             .collect();
         // Large differences come first, so that few replicas move.
         let mut gap = self

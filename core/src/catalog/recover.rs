@@ -132,6 +132,7 @@ impl Catalog {
         };
         self.moves.remove(&group);
         let log = Arc::make_mut(self.topology.logs.get_mut(&group).expect("the log exists"));
+        log.reassignment = None;
         (log.holders, log.voters, log.is_forced) =
             (surviving(&log.holders), voters.clone(), is_forced);
         self.begin_move(group, voters);

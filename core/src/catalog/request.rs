@@ -186,8 +186,12 @@ fn change_subjects(change: &Change) -> Vec<Subject> {
         | Change::AlterLogs(names, _)
         | Change::DeleteLogs(names)
         | Change::CreateTopic(names, ..)
+        | Change::CreateAssigned(names, ..)
         | Change::AlterTopic(names, ..) => {
             return sorted(names.iter().map(|it| subject(&["log", it])).collect());
+        }
+        Change::Reassign(logs) => {
+            return sorted(logs.keys().map(|it| subject(&["log", it])).collect());
         }
         Change::Grant { user, .. }
         | Change::Revoke { user, .. }

@@ -56,6 +56,7 @@ impl Catalog {
                     name: old.name.clone(),
                     retention: old.retention,
                     wanted: Some(wanted as u8).filter(|_| !old.is_kept()),
+                    has_spare: old.has_spare,
                     granularity: old.granularity,
                     settings: old.settings.clone(),
                     compaction: old.compaction,

@@ -1,3 +1,4 @@
+mod assignments;
 mod epochs;
 mod placement;
 mod topics;

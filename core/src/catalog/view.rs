@@ -112,6 +112,10 @@ pub struct LogView {
     /// The number of replicas that it should have. `None` from a node of release 0.1.1.
     #[serde(default)]
     pub wanted_replicas: Option<usize>,
+    /// See [`Log::has_spare`](crate::topology::Log::has_spare).
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_spare: bool,
     /// The bytes of its records on one replica. Only `Client::overview_with_sizes` sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
@@ -261,6 +265,7 @@ impl Catalog {
             learners: self.learners_of(group).collect(),
             retention: log.retention,
             wanted_replicas: Some(wanted),
+            has_spare: log.has_spare,
             size: None,
             max_record_size: log.record_size_max,
             compaction: log.compaction,

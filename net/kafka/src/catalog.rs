@@ -1,10 +1,13 @@
 //! Commits changes to the catalog, and waits until this listener sees them.
 
+use ringwood_core::id::NodeId;
+use ringwood_core::limits::VOTER_COUNT_MAX;
 use ringwood_net::client::CatalogError;
 use ringwood_net::client::admin::{Change, Check};
 use tokio::time::timeout;
 
 use crate::access::User;
+use crate::survey::broker_id;
 use crate::topic::Planner;
 use crate::wire::{Code, Error};
 use crate::{Broker, CATALOG_TIMEOUT};
@@ -48,7 +51,7 @@ impl Broker {
     }
 
     /// Whether this node's topology reaches a revision in time.
-    async fn await_topology(&self, revision: u64) -> bool {
+    pub(crate) async fn await_topology(&self, revision: u64) -> bool {
         let mut updates = self.topology.clone();
         let reached = timeout(
             CATALOG_TIMEOUT,
@@ -69,6 +72,28 @@ impl Broker {
                 "this node lags behind the catalog",
             )),
         }
+    }
+
+    /// The nodes of one partition's assignment.
+    pub(crate) fn nodes_of(&self, brokers: &[i32]) -> Result<Vec<NodeId>, Error> {
+        let invalid = |cause| Error::new(Code::InvalidReplicaAssignment, cause);
+        if !(1..=VOTER_COUNT_MAX).contains(&brokers.len()) {
+            return Err(invalid(format!(
+                "a partition has 1 to {VOTER_COUNT_MAX} replicas"
+            )));
+        }
+        let topology = self.topology();
+        let nodes = brokers.iter().enumerate().map(|(at, id)| {
+            if brokers[..at].contains(id) {
+                return Err(invalid(format!(
+                    "broker {id} is named twice for one partition"
+                )));
+            }
+            let node = topology.nodes.keys().find(|it| broker_id(**it).0 == *id);
+            node.copied()
+                .ok_or_else(|| invalid(format!("there is no broker {id}")))
+        });
+        nodes.collect()
     }
 
     pub(crate) fn planner(&self) -> Planner {

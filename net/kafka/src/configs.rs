@@ -30,9 +30,10 @@ fn entry(name: &str, value: &str, kind: Kind) -> Entry {
         .with_documentation(None)
 }
 
-/// All settings of a topic with this many replicas.
-pub(crate) fn topic_entries(set: &Settings, replicas: usize) -> Vec<Entry> {
-    let entries = settings::with_defaults(set, replicas).map(|(name, value, kind)| {
+/// All settings of a topic with this many voters.
+pub(crate) fn topic_entries(set: &Settings, voter_count: usize, has_spare: bool) -> Vec<Entry> {
+    let in_sync_min = settings::in_sync_min(voter_count, has_spare);
+    let entries = settings::with_defaults(set, in_sync_min).map(|(name, value, kind)| {
         match set.contains_key(name) {
             true => entry(name, &value, kind).with_config_source(SOURCE_TOPIC),
             false => entry(name, &value, kind),
@@ -92,11 +93,15 @@ impl Broker {
                         .await
                         .map_or(1, |it| it.voters.len());
                     let set = [(settings::CLEANUP_POLICY.into(), "compact".into())].into();
-                    return Ok(topic_entries(&set, replicas));
+                    return Ok(topic_entries(&set, replicas, false));
                 }
                 user.check_visible(name)?;
                 let first = self.partition(name, 0).await?;
-                Ok(topic_entries(&settings::of(&first), first.voters.len()))
+                Ok(topic_entries(
+                    &settings::of(&first),
+                    first.voters.len(),
+                    first.has_spare,
+                ))
             }
             // The empty name stands for the dynamic defaults of all brokers.
             RESOURCE_BROKER if name.is_empty() => Ok(Vec::new()),

@@ -28,6 +28,7 @@ pub(crate) fn is_change(key: ApiKey) -> bool {
             | ApiKey::DeleteTopics
             | ApiKey::AlterConfigs
             | ApiKey::IncrementalAlterConfigs
+            | ApiKey::AlterPartitionReassignments
             | ApiKey::DeleteRecords
             | ApiKey::DeleteGroups
             | ApiKey::OffsetDelete
@@ -144,8 +145,11 @@ impl Broker {
                 response.error_code = if version == 0 { 0 } else { response.error_code };
                 encode(header, response)
             }
+            Query::Reassign { may_resize, topics } => {
+                encode(header, self.reassign(user, may_resize, topics).await)
+            }
             Query::ListReassignments(partitions) => {
-                encode(header, self.list_reassignments(user, partitions))
+                encode(header, self.list_reassignments(user, partitions).await)
             }
             Query::MoveToDirs(dirs) => encode(header, self.move_to_dirs(user, dirs)),
             Query::DelegationTokens => refuse_tokens(header, user),

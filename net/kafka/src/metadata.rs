@@ -251,9 +251,7 @@ impl View {
     ) -> MetadataResponsePartition {
         let state = self.status.logs.get(&log.name);
         let leader = state.and_then(|it| it.leader);
-        // Kafka calls the first replica the preferred leader.
-        let mut replicas = log.holders.clone();
-        replicas.sort_by_key(|node| Some(*node) != leader);
+        let replicas = log.listed_replicas(leader);
         let select = |is_wanted: &dyn Fn(NodeId) -> bool| {
             replicas
                 .iter()
@@ -273,7 +271,8 @@ impl View {
             let error = Code::LeaderNotAvailable.code();
             return partition.with_error_code(error).with_leader_id(NO_BROKER);
         }
-        let broker = replicas.iter().find(|node| self.brokers.contains_key(node));
+        let mut candidates = leader.iter().chain(&replicas).chain(&log.holders);
+        let broker = candidates.find(|node| self.brokers.contains_key(node));
         partition.with_leader_id(broker.map_or(self.controller(), |node| broker_id(*node)))
     }
 }

@@ -1,7 +1,10 @@
-//! Reports on replicas: their sizes, their moves and their leaders. Ringwood places them itself.
+//! The sizes of replicas, their reassignments and their leaders.
 
 use std::collections::BTreeMap;
 
+use kafka_protocol::messages::alter_partition_reassignments_response::{
+    ReassignablePartitionResponse, ReassignableTopicResponse,
+};
 use kafka_protocol::messages::alter_replica_log_dirs_response::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
 };
@@ -13,18 +16,24 @@ use kafka_protocol::messages::list_partition_reassignments_response::{
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
 use kafka_protocol::messages::{
-    AlterReplicaLogDirsResponse, DescribeLogDirsResponse, ElectLeadersResponse,
-    ListPartitionReassignmentsResponse,
+    AlterPartitionReassignmentsResponse, AlterReplicaLogDirsResponse, DescribeLogDirsResponse,
+    ElectLeadersResponse, ListPartitionReassignmentsResponse,
 };
 use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::topology::{Log, Topology};
+use ringwood_net::client::admin::{Change, Check};
+use ringwood_net::client::{CatalogError, ClusterStatus};
+use tokio::time::timeout;
 
-use crate::Broker;
 use crate::access::User;
 use crate::names::{log_name, partition_of};
-use crate::survey::{broker_id, lacks_quorum};
-use crate::wire::request::Selection;
-use crate::wire::{Code, code, text};
+use crate::survey::{broker_id, is_up, lacks_quorum};
+use crate::wire::request::{ByPartition, Selection};
+use crate::wire::{Code, Error, code, status, text};
+use crate::{Broker, CATALOG_TIMEOUT};
+
+/// The partitions in one change. They fit in a catalog request with the longest names and lists.
+const REASSIGNMENT_COUNT_MAX: usize = 2048;
 
 /// Applies `describe` to the selected partitions that the user may see, and groups its results by topic.
 fn by_topic<'a, T>(
@@ -47,6 +56,20 @@ fn by_topic<'a, T>(
         }
     }
     topics
+}
+
+fn reassignment_error(error: CatalogError) -> Error {
+    let code = match &error {
+        CatalogError::Refused(refusal) => match refusal.check {
+            Check::Conflict => Code::ReassignmentInProgress,
+            Check::NotFound => Code::NoReassignmentInProgress,
+            Check::Denied => Code::ClusterAuthorizationFailed,
+            Check::NotUpgraded => Code::PolicyViolation,
+            _ => Code::InvalidReplicaAssignment,
+        },
+        _ => Code::RequestTimedOut,
+    };
+    Error(code, Error::from(error).1)
 }
 
 impl Broker {
@@ -115,33 +138,120 @@ impl Broker {
         response
     }
 
-    pub(crate) fn list_reassignments(
+    /// Each partition is checked by itself. Those that pass are accepted or refused together, as far as
+    /// they fit in one change.
+    pub(crate) async fn reassign(
+        &self,
+        user: &User,
+        may_resize: bool,
+        topics: ByPartition<Option<Vec<i32>>>,
+    ) -> AlterPartitionReassignmentsResponse {
+        let mut response = AlterPartitionReassignmentsResponse::default()
+            .with_allow_replication_factor_change(may_resize);
+        let allowed = async { user.check_admin().map(|()| self.catch_up())?.await }.await;
+        (response.error_code, response.error_message) = status(&allowed);
+        if allowed.is_err() {
+            return response;
+        }
+        let (mut results, mut passed) = (BTreeMap::new(), BTreeMap::new());
+        for (topic, partitions) in &topics {
+            for (index, brokers) in partitions {
+                let name = log_name(topic, *index);
+                let checked =
+                    self.check_reassignment(topic, *index, brokers.as_deref(), may_resize);
+                let result = checked
+                    .await
+                    .map(|nodes| drop(passed.insert(name.clone(), nodes)));
+                results.insert(name, result);
+            }
+        }
+        passed.retain(|name, _| results[name].is_ok());
+        let client = self.client.on_behalf_of(&user.principal);
+        for batch in Vec::from_iter(passed).chunks(REASSIGNMENT_COUNT_MAX) {
+            let names = batch.iter().map(|it| it.0.clone());
+            let change = Change::Reassign(batch.iter().cloned().collect());
+            match client.apply(&change).await.map_err(reassignment_error) {
+                Ok(accepted) => drop(self.await_topology(accepted.revision).await),
+                Err(error) => results.extend(names.map(|it| (it, Err(error.clone())))),
+            }
+        }
+        for (name, partitions) in topics {
+            let partitions = partitions.into_iter().map(|(index, _)| {
+                let mut it = ReassignablePartitionResponse::default().with_partition_index(index);
+                (it.error_code, it.error_message) = status(&results[&log_name(&name, index)]);
+                it
+            });
+            let topic = ReassignableTopicResponse::default().with_name(text(&name));
+            response
+                .responses
+                .push(topic.with_partitions(partitions.collect()));
+        }
+        response
+    }
+
+    /// Returns the partition's new nodes, or none for a cancellation.
+    async fn check_reassignment(
+        &self,
+        topic: &str,
+        index: i32,
+        brokers: Option<&[i32]>,
+        may_resize: bool,
+    ) -> Result<Vec<NodeId>, Error> {
+        self.check_writable(topic)?;
+        let log = self.partition(topic, index).await?;
+        let Some(brokers) = brokers else {
+            let cause =
+                "the partition is not being reassigned; `ringwood op cancel` stops other moves";
+            let none = || Error::new(Code::NoReassignmentInProgress, cause);
+            return log
+                .reassignment
+                .as_ref()
+                .map(|_| Vec::new())
+                .ok_or_else(none);
+        };
+        let (nodes, target) = (self.nodes_of(brokers)?, log.reassignment.as_ref());
+        let factor = target.map_or(log.declared_replicas(None).len(), |it| it.to.len());
+        if !may_resize && nodes.len() != factor {
+            let cause =
+                format!("the request may not change the replication factor, which is {factor}");
+            return Err(Error::new(Code::InvalidReplicationFactor, cause));
+        }
+        Ok(nodes)
+    }
+
+    /// It includes the moves of other operations. A tool that has just started a reassignment through
+    /// another listener takes an empty list for its end, so this one catches up first.
+    pub(crate) async fn list_reassignments(
         &self,
         user: &User,
         selection: Selection,
     ) -> ListPartitionReassignmentsResponse {
+        let _ = timeout(CATALOG_TIMEOUT, self.catch_up()).await;
         let describe = |index, _, log: &Log| {
-            let ids = |is_wanted: &dyn Fn(&NodeId) -> bool| {
-                log.holders
-                    .iter()
-                    .copied()
-                    .filter(is_wanted)
-                    .map(broker_id)
-                    .collect()
-            };
             // The voters change once the new holders have created their replicas.
             let has_new_voters = log.settled.epoch < log.epoch;
-            (has_new_voters || log.holders != log.voters).then(|| {
-                OngoingPartitionReassignment::default()
-                    .with_partition_index(index)
-                    .with_replicas(ids(&|_| true))
-                    .with_adding_replicas(ids(&|node| {
-                        !has_new_voters && !log.voters.contains(node)
-                    }))
-                    .with_removing_replicas(ids(&|node| {
-                        has_new_voters && !log.voters.contains(node)
-                    }))
-            })
+            let (all, old, new) = match &log.reassignment {
+                Some(it) => (
+                    log.listed_replicas(None),
+                    &log.declared_replicas(None),
+                    &it.to,
+                ),
+                None if has_new_voters => (log.holders.clone(), &log.holders, &log.voters),
+                None if log.holders != log.voters => {
+                    (log.holders.clone(), &log.voters, &log.holders)
+                }
+                None => return None,
+            };
+            let without = |others: &[NodeId]| {
+                let nodes = all.iter().filter(|it| !others.contains(it));
+                nodes.copied().map(broker_id).collect()
+            };
+            let partition = OngoingPartitionReassignment::default()
+                .with_partition_index(index)
+                .with_replicas(without(&[]))
+                .with_adding_replicas(without(old))
+                .with_removing_replicas(without(new));
+            Some(partition)
         };
         let mut response = ListPartitionReassignmentsResponse::default().with_error_message(None);
         for (name, partitions) in by_topic(&self.topology(), user, selection, describe) {
@@ -151,8 +261,26 @@ impl Broker {
         response
     }
 
-    /// A partition's leader is always its preferred one, and no election is unclean. A request for the
-    /// preferred leaders of all partitions evens out the leaders, which is what operators use it for.
+    /// Without an assignment, a partition's leader is always its preferred one.
+    async fn elect_preferred(&self, status: &ClusterStatus, log: &Log) -> Result<(), Code> {
+        let leader = status.logs.get(&log.name).and_then(|it| it.leader);
+        let preferred = log.assigned.iter().find(|it| log.voters.contains(it));
+        let preferred = preferred.filter(|it| Some(**it) != leader);
+        let (preferred, topology) = (*preferred.ok_or(Code::ElectionNotNeeded)?, self.topology());
+        let name = topology.name_of(preferred);
+        let is_elected = is_up(status, preferred)
+            && self
+                .client
+                .transfer_leadership(&log.name, name)
+                .await
+                .is_ok();
+        is_elected
+            .then_some(())
+            .ok_or(Code::PreferredLeaderNotAvailable)
+    }
+
+    /// No election is unclean. A request for the preferred leaders of all partitions also evens out the
+    /// leaders of those without an assignment, which is what operators use it for.
     pub(crate) async fn elect_leaders(
         &self,
         user: &User,
@@ -168,16 +296,21 @@ impl Broker {
         for (name, indexes) in selection.into_iter().flatten() {
             let mut topic = ReplicaElectionResult::default().with_topic(text(&name));
             for index in indexes {
-                let error = match allowed.and(self.partition(&name, index).await) {
-                    Err(code) => code,
-                    Ok(log) if !lacks_quorum(&status, &log) => Code::ElectionNotNeeded,
-                    Ok(_) if is_unclean => Code::EligibleLeadersNotAvailable,
-                    Ok(_) => Code::PreferredLeaderNotAvailable,
+                let elected = match allowed.and(self.partition(&name, index).await) {
+                    Err(code) => Err(code),
+                    Ok(log) if !lacks_quorum(&status, &log) && is_unclean => {
+                        Err(Code::ElectionNotNeeded)
+                    }
+                    Ok(log) if !lacks_quorum(&status, &log) => {
+                        self.elect_preferred(&status, &log).await
+                    }
+                    Ok(_) if is_unclean => Err(Code::EligibleLeadersNotAvailable),
+                    Ok(_) => Err(Code::PreferredLeaderNotAvailable),
                 };
                 let result = PartitionResult::default().with_partition_id(index);
                 topic.partition_result.push(
                     result
-                        .with_error_code(error.code())
+                        .with_error_code(code(&elected))
                         .with_error_message(None),
                 );
             }

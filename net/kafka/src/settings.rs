@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ringwood_core::limits::{LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX};
 use ringwood_core::log::block::batch::SIZE_MAX;
-use ringwood_core::topology::{Compaction, Log, Retention};
+use ringwood_core::topology::{Compaction, Log, Retention, replication_factor};
 use ringwood_net::client::Message;
 use ringwood_net::client::admin::LogOptions;
 
@@ -200,15 +200,21 @@ pub(crate) fn only_compacts(settings: &Settings) -> bool {
     policy(settings) == (true, false)
 }
 
-/// The name, value and kind of all settings of a topic with this many replicas.
+/// How many of the replicas that clients see must be in sync, if a spare is too.
+pub(crate) fn in_sync_min(voter_count: usize, has_spare: bool) -> usize {
+    let hidden_count = voter_count - replication_factor(voter_count, has_spare);
+    voter_count / 2 + 1 - hidden_count
+}
+
+/// The name, value and kind of all settings of a topic.
 pub(crate) fn with_defaults(
     set: &Settings,
-    replicas: usize,
+    in_sync_min: usize,
 ) -> impl Iterator<Item = (&'static str, String, Kind)> {
     ALL.iter().filter_map(move |&(name, default, kind)| {
         let value = match set.get(name) {
             Some(value) => value.clone(),
-            None if name == MIN_INSYNC_REPLICAS => (replicas / 2 + 1).to_string(),
+            None if name == MIN_INSYNC_REPLICAS => in_sync_min.to_string(),
             None => default?.into(),
         };
         Some((name, value, kind))

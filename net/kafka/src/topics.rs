@@ -10,6 +10,7 @@ use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{
     CreatePartitionsResponse, CreateTopicsResponse, DeleteTopicsResponse,
 };
+use ringwood_core::topology::{Level, replication_factor};
 use ringwood_net::client::admin::Change;
 use ringwood_net::security::Right;
 
@@ -18,13 +19,16 @@ use crate::access::User;
 use crate::configs::topic_entries;
 use crate::names::{check_topic, check_vacant};
 use crate::settings::{self, Settings};
-use crate::survey::broker_id;
-use crate::topic::Planner;
+use crate::topic::{Planner, Replicas};
 use crate::wire::request::{NewTopic, TopicRef};
 use crate::wire::{Code, Error, status, text};
 
 /// In requests: use the broker's default.
 const DEFAULT: i16 = -1;
+/// The JSON of a topic's names and assignments must fit in one catalog request, beside its settings.
+const ASSIGNMENTS_SIZE_MAX: usize = 1_000_000;
+const INDEX_SIZE: usize = 12;
+const NODE_SIZE: usize = 21;
 
 /// Keeps one entry per topic, and says whether the request repeats it.
 fn by_name(topics: Vec<NewTopic>) -> impl Iterator<Item = (NewTopic, Result<(), Error>)> {
@@ -72,12 +76,15 @@ impl Broker {
     ) -> Result<CreatableTopicResult, Error> {
         user.check_topic(Right::Admin, &topic.name)?;
         check_topic(&topic.name)?;
-        let (count, factor) = match self.assigned_factor(topic)? {
+        let (count, factor) = match topic.assignments.first() {
             Some(_) if (topic.partitions, topic.replicas) != (i32::from(DEFAULT), DEFAULT) => {
                 let cause = "an assignment excludes a partition count and a replication factor";
                 return Err(Error::new(Code::InvalidRequest, cause));
             }
-            Some(factor) => (topic.assignments.len() as i32, factor as i16),
+            Some((_, first)) => (
+                topic.assignments.len() as i32,
+                self.nodes_of(first)?.len() as i16,
+            ),
             None if topic.partitions == i32::from(DEFAULT) => {
                 (self.settings.partitions.into(), topic.replicas)
             }
@@ -89,6 +96,7 @@ impl Broker {
         let replicas = replicas.transpose()?;
         let change = planner.create(&topic.name, count, replicas, &settings)?;
         check_vacant(&self.client, &topic.name, 0..count)?;
+        let change = self.assign(change, topic, count as usize, factor.unsigned_abs().into())?;
         self.change(user, &change, is_dry_run).await?;
 
         let created = self
@@ -96,34 +104,61 @@ impl Broker {
             .await
             .ok()
             .filter(|_| !is_dry_run);
-        let replicas = created
-            .map(|it| it.voters.len())
-            .or(replicas)
-            .unwrap_or(planner.default_replicas());
-        let configs = topic_entries(&settings, replicas).into_iter().map(|it| {
-            CreatableTopicConfigs::default()
-                .with_name(it.name)
-                .with_value(it.value)
-                .with_config_source(it.config_source)
-        });
+        let (voter_count, has_spare) = created
+            .map(|it| (it.voters.len(), it.has_spare))
+            .or(replicas.map(|it| (it.count, it.has_spare)))
+            .unwrap_or((planner.default_replicas(), false));
+        let configs = topic_entries(&settings, voter_count, has_spare)
+            .into_iter()
+            .map(|it| {
+                CreatableTopicConfigs::default()
+                    .with_name(it.name)
+                    .with_value(it.value)
+                    .with_config_source(it.config_source)
+            });
         Ok(CreatableTopicResult::default()
             .with_topic_id(self.topic_id(&topic.name))
             .with_num_partitions(count)
-            .with_replication_factor(replicas as i16)
+            .with_replication_factor(replication_factor(voter_count, has_spare) as i16)
             .with_configs(Some(configs.collect())))
     }
 
-    /// The replication factor of a manual assignment. Ringwood places replicas itself, so it can honour
-    /// only one that puts every partition on every node.
-    fn assigned_factor(&self, topic: &NewTopic) -> Result<Option<usize>, Error> {
-        let all = Vec::from_iter(self.topology().nodes.keys().map(|node| broker_id(*node).0));
-        let names_all =
-            |it: &Vec<i32>| it.len() == all.len() && all.iter().all(|id| it.contains(id));
-        if !topic.assignments.iter().all(names_all) {
-            let cause = "Ringwood places replicas itself; an assignment must name all brokers";
-            return Err(Error::new(Code::InvalidReplicaAssignment, cause));
+    /// Makes a creation of `count` partitions with this replication factor follow the topic's manual
+    /// assignment, if it has one.
+    fn assign(
+        &self,
+        change: Change,
+        topic: &NewTopic,
+        count: usize,
+        factor: usize,
+    ) -> Result<Change, Error> {
+        let invalid = |cause: String| Err(Error::new(Code::InvalidReplicaAssignment, cause));
+        let mut assignments = Vec::from_iter(&topic.assignments);
+        assignments.sort_unstable();
+        if assignments.is_empty() {
+            return Ok(change);
+        } else if !assignments.iter().map(|it| it.0).eq(0..count as i32) {
+            return invalid(format!(
+                "the assignment must list each of the {count} new partitions once"
+            ));
+        } else if assignments.iter().any(|it| it.1.len() != factor) {
+            return invalid(format!(
+                "each partition must have {factor} replicas, as the first has"
+            ));
         }
-        Ok(topic.assignments.first().map(Vec::len))
+        let count_max = ASSIGNMENTS_SIZE_MAX / (topic.name.len() + INDEX_SIZE + factor * NODE_SIZE);
+        if count > count_max {
+            return invalid(format!(
+                "one request can assign only {count_max} such partitions"
+            ));
+        }
+        let nodes = assignments.iter().map(|it| self.nodes_of(&it.1));
+        let (nodes, topology) = (nodes.collect::<Result<_, _>>()?, self.topology());
+        // An assignment to all nodes is accepted at every level.
+        match (Level::V1..Level::V3).contains(&topology.level) && factor == topology.nodes.len() {
+            true => Ok(change),
+            false => Ok(change.with_assignment(nodes)),
+        }
     }
 
     pub(crate) async fn create_partitions(
@@ -142,16 +177,14 @@ impl Broker {
                 caught_up.clone()?;
                 let first = self.partition(&topic.name, 0).await?;
                 let added = self.logs_of(&topic.name)?.len() as i32..topic.partitions;
-                let (voters, wanted) = (first.voters.len(), first.wanted.map(usize::from));
+                let (count, has_spare) = (first.voters.len(), first.has_spare);
+                let (voters, wanted) =
+                    (Replicas { count, has_spare }, first.wanted.map(usize::from));
                 let settings = settings::of(&first);
                 let change = Planner::grow(&topic.name, added.clone(), &settings, voters, wanted)?;
                 check_vacant(&self.client, &topic.name, added.clone())?;
-                if let Some(factor) = self.assigned_factor(&topic)?
-                    && (factor, topic.assignments.len()) != (voters, added.len())
-                {
-                    let cause = "the assignment does not match the new partitions, or the topic's replication factor";
-                    return Err(Error::new(Code::InvalidReplicaAssignment, cause));
-                }
+                let factor = replication_factor(count, has_spare);
+                let change = self.assign(change, &topic, added.len(), factor)?;
                 self.change(user, &change, is_dry_run).await
             };
             let mut result = CreatePartitionsTopicResult::default().with_name(text(&topic.name));

@@ -169,10 +169,13 @@ impl Control {
     /// The free space, if a plan for this change uses it.
     async fn disks_for(&self, change: Option<&Change>) -> BTreeMap<NodeId, Disk> {
         match change {
-            Some(Change::CreateLogs(..) | Change::CreateTopic(..)) => self.recent_disks().await,
+            Some(Change::CreateLogs(..) | Change::CreateTopic(..) | Change::CreateAssigned(..)) => {
+                self.recent_disks().await
+            }
             Some(
                 Change::AlterLogs(..)
                 | Change::AlterTopic(..)
+                | Change::Reassign(_)
                 | Change::AddMembers(_)
                 | Change::RemoveMembers(_)
                 | Change::ReplaceMember { .. }
@@ -199,6 +202,7 @@ impl Control {
             Some(
                 Change::CreateLogs(..)
                 | Change::CreateTopic(..)
+                | Change::CreateAssigned(..)
                 | Change::DeleteLogs(_)
                 | Change::Grant { .. }
                 | Change::Revoke { .. }

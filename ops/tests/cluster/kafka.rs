@@ -11,6 +11,7 @@ mod large;
 mod leaders;
 mod memory;
 mod oracle;
+pub(crate) mod placement;
 mod produce;
 mod programs;
 pub(crate) mod python;

@@ -89,6 +89,7 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         | Change::AlterLogs(names, _)
         | Change::DeleteLogs(names)
         | Change::CreateTopic(names, ..)
+        | Change::CreateAssigned(names, ..)
         | Change::AlterTopic(names, ..) => {
             let needs = names
                 .iter()
@@ -101,6 +102,7 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         | Change::RemoveMembers(_)
         | Change::ReplaceMember { .. }
         | Change::BalanceReplicas
+        | Change::Reassign(_)
         | Change::SetAddress { .. }
         | Change::Drain(_)
         | Change::Undrain(_)

@@ -343,6 +343,8 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!({"alter_logs": [["app-0"], {}]}), OWNERS),
         (json!({"alter_logs": [["@catalog"], {}]}), ADMINS),
         (json!({"create_topic": [["app-1"], {}, {}]}), OWNERS),
+        (json!({"create_assigned": [["app-1"], {}, {}, []]}), OWNERS),
+        (json!({"reassign": {"app-0": []}}), ADMINS),
         (json!({"alter_topic": [["app-0"], {}, {}]}), OWNERS),
         (json!({"alter_topic": [["@catalog"], {}, {}]}), ADMINS),
         (json!({"delete_logs": ["app-0"]}), OWNERS),

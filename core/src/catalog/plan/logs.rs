@@ -10,7 +10,7 @@ use crate::catalog::place::Placer;
 use crate::catalog::request::SUBJECT_SIZE;
 use crate::catalog::settings::{self, Settings};
 use crate::catalog::{Catalog, Check, Edit, LogOptions, Refusal, SettingChanges};
-use crate::id::GroupId;
+use crate::id::{GroupId, NodeId};
 use crate::limits::{LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX, VOTER_COUNT_MAX};
 use crate::topology::{Compaction, Granularity, Level, Retention};
 
@@ -23,6 +23,7 @@ impl Planner<'_> {
         names: &[String],
         options: &LogOptions,
         changes: &SettingChanges,
+        assignments: Option<&[Vec<NodeId>]>,
     ) -> Result<Edit, Refusal> {
         let compaction = Compaction::default().changed(options.compaction);
         self.catalog.check_compaction_settings(compaction)?;
@@ -34,14 +35,20 @@ impl Planner<'_> {
             .check_settings(self.catalog.topology.next_group, &settings)?;
         let granularity = self.granularity_change(options)?.unwrap_or_default();
         let mut placer = Placer::new(self.catalog, self.health, &[], &[]);
-        let count = options
-            .replicas
-            .unwrap_or(REPLICA_COUNT_DEFAULT.min(placer.node_count()));
+        let (replicas, has_spare) = match assignments {
+            Some(all) => {
+                let count = self.check_assignments(names, all, &placer)?;
+                (Some(count), all.iter().any(|it| it.len() < count))
+            }
+            None => (options.replicas, self.has_spare(options)),
+        };
+        let count = replicas.unwrap_or(REPLICA_COUNT_DEFAULT.min(placer.node_count()));
         self.check_replica_count(count, &placer)?;
         let nodes = self.roster();
         let (mut logs, mut used, mut tolerance) = (Vec::new(), BTreeSet::new(), (count - 1) / 2);
-        for name in names {
-            let (shard, voters) = placer.create(count);
+        for (at, name) in names.iter().enumerate() {
+            let assigned = assignments.map_or(Vec::new(), |all| all[at].clone());
+            let (shard, voters) = placer.create(assigned, count);
             let Some(tolerated) = self
                 .health
                 .tolerance(self.catalog.topology.next_group, &voters)
@@ -70,7 +77,7 @@ impl Planner<'_> {
         for node in used {
             self.warn_if_nearly_full(node, 0);
         }
-        let wanted = options.replicas.unwrap_or(REPLICA_COUNT_DEFAULT);
+        let wanted = replicas.unwrap_or(REPLICA_COUNT_DEFAULT);
         if count < wanted {
             self.step(format!(
                 "grow to {wanted} replicas when the cluster has {wanted} members"
@@ -78,6 +85,8 @@ impl Planner<'_> {
         }
         let edit = Edit::CreateLogs {
             wanted: self.storable(wanted),
+            has_spare,
+            is_assigned: assignments.is_some(),
             nodes,
             logs,
             retention: options.retention(Retention::default()),
@@ -220,6 +229,7 @@ impl Planner<'_> {
                 retention,
                 moves: None,
                 wanted: Vec::new(),
+                has_spare: false,
                 granularity,
                 settings,
                 compaction,
@@ -239,11 +249,16 @@ impl Planner<'_> {
             retention,
             moves: Some(self.moves(&placer, Vec::new(), Vec::new())?),
             wanted,
+            has_spare: self.has_spare(options),
             granularity,
             settings,
             compaction,
             record_size_max,
         })
+    }
+
+    fn has_spare(&self, options: &LogOptions) -> bool {
+        options.has_spare && self.catalog.topology.level >= Level::V3
     }
 
     /// A wanted number of replicas, if every node would store it.
@@ -264,7 +279,7 @@ impl Planner<'_> {
         })
     }
 
-    fn find_logs(&self, names: &[String]) -> Result<BTreeSet<GroupId>, Refusal> {
+    pub(super) fn find_logs(&self, names: &[String]) -> Result<BTreeSet<GroupId>, Refusal> {
         let groups: BTreeMap<_, _> = self
             .catalog
             .user_logs()

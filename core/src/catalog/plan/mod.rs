@@ -1,5 +1,6 @@
 //! Turns a [`Change`] into a [`Plan`] for the operator and an [`Edit`] for the log, or refuses it.
 
+mod assignments;
 mod logs;
 mod members;
 mod users;
@@ -49,11 +50,15 @@ impl Catalog {
         };
         let unset = SettingChanges::new();
         let edit = match change {
-            Change::CreateLogs(names, options) => planner.create_logs(names, options, &unset),
+            Change::CreateLogs(names, options) => planner.create_logs(names, options, &unset, None),
             Change::AlterLogs(names, options) => planner.alter_logs(names, options, &unset),
             Change::CreateTopic(names, options, settings) => {
-                planner.create_logs(names, options, settings)
+                planner.create_logs(names, options, settings, None)
             }
+            Change::CreateAssigned(names, options, settings, nodes) => {
+                planner.create_logs(names, options, settings, Some(nodes))
+            }
+            Change::Reassign(assignments) => planner.reassign(assignments),
             Change::AlterTopic(names, options, settings) => {
                 planner.alter_logs(names, options, settings)
             }

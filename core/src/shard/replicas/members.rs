@@ -170,7 +170,9 @@ impl Replicas<'_> {
         });
         // Fibonacci hashing spreads evenly even if placement gives these nodes every third log.
         let fraction = u64::from(group.id().0.wrapping_mul(0x9e37_79b9));
-        if let Some(&first) = willing.get(((fraction * willing.len() as u64) >> 32) as usize) {
+        let drawn = willing.get(((fraction * willing.len() as u64) >> 32) as usize);
+        let preferred = group.log().assigned.iter().find(|it| willing.contains(it));
+        if let Some(&first) = preferred.or(drawn) {
             self.notify_raft(slot, |raft, out| raft.nominate(first, out));
         }
     }

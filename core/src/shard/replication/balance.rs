@@ -5,6 +5,8 @@
 //! It gives a log away only if that
 //! improves the balance, so the moves end. It moves a few logs at a time, and only to a peer whose
 //! link has been stable for a hold-off period that doubles with each recent failure.
+//!
+//! A log with an assignment does not count. It goes to the first of its assigned nodes that is stable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,6 +72,7 @@ impl Member {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogView<'a> {
     pub(super) voters: &'a [NodeId],
+    pub(super) assigned: &'a [NodeId],
     pub(super) group: GroupId,
     pub(super) term: Term,
     pub(super) leader: Option<NodeId>,
@@ -241,17 +244,22 @@ impl Balancer {
         for (at, log) in logs
             .iter()
             .enumerate()
-            .filter(|(_, log)| log.group != CATALOG && !log.is_kept)
+            .filter(|(_, log)| log.group != CATALOG && !log.is_kept && log.assigned.is_empty())
         {
             sets.entry(log.voters).or_default().push(at);
         }
-        let is_movable = |at: usize, to| {
-            let log = &logs[at];
-            log.leader == Some(self.me)
-                && self.kept.get(&log.group) != Some(&log.term)
-                && can_take(at, to)
+        let is_free = |log: &LogView<'_>| {
+            log.leader == Some(self.me) && self.kept.get(&log.group) != Some(&log.term)
         };
-        let (mut moves, mut is_settled) = (Vec::new(), true);
+        let is_movable = |at: usize, to| is_free(&logs[at]) && can_take(at, to);
+        let preferred = logs.iter().enumerate().filter_map(|(at, log)| {
+            let before = log.assigned.iter().take_while(|it| **it != self.me);
+            let mut able = before.filter(|it| log.voters.contains(it) && state.1.contains(it));
+            Some((at, *able.next().filter(|_| is_free(log))?))
+        });
+        let mut moves = Vec::from_iter(preferred);
+        let mut is_settled = moves.is_empty();
+        moves.retain(|(at, to)| can_take(*at, *to));
         for (voters, set) in sets {
             let counts = leader_counts(set.iter().map(|at| &logs[*at]));
             for (rank, to, count) in self.targets(voters, &counts, &state.1) {
@@ -358,6 +366,7 @@ fn quotas(topology: &Topology, shard: ShardId) -> Quotas {
             .logs
             .iter()
             .filter(|(group, log)| **group != CATALOG && !log.is_kept() && log.shard == shard)
+            .filter(|(_, log)| log.assigned.is_empty())
         {
             let willing = log.voters.iter().filter(|node| may_lead(topology, **node));
             let set = quotas

@@ -40,6 +40,7 @@ impl Replication<'_> {
         let logs = self.replicas.groups.iter().map(|group| LogView {
             group: group.id(),
             voters: group.raft().voters(),
+            assigned: &group.log().assigned,
             term: group.raft().term(),
             leader: group.raft().leader(),
             is_transferring: group.is_transferring(),

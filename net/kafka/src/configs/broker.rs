@@ -128,9 +128,9 @@ impl Broker {
             ("transaction.max.timeout.ms", millis(it.transaction_timeout_max), INT),
             ("transaction.state.log.replication.factor", group_replicas, INT),
         ];
-        let unset = Settings::new();
+        let (unset, in_sync_min) = (Settings::new(), settings::in_sync_min(replicas, false));
         let defaults =
-            settings::with_defaults(&unset, replicas).filter_map(|(name, value, kind)| {
+            settings::with_defaults(&unset, in_sync_min).filter_map(|(name, value, kind)| {
                 Some((
                     TOPIC_DEFAULTS.iter().find(|it| it.0 == name)?.1,
                     value,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use ringwood_net::client::admin::{LogView, Overview};
 
 pub use self::partitioner::partition_for_key;
-pub use self::planner::Planner;
+pub use self::planner::{Planner, Replicas};
 pub use crate::names::{check_topic, check_vacant, log_name, partition_of};
 pub use crate::settings::Rules;
 use crate::settings::{self, Settings};
@@ -66,8 +66,9 @@ impl Topic<'_> {
     /// The same with the defaults of the others.
     #[must_use]
     pub fn all_settings(&self) -> Settings {
-        let (set, replicas) = (self.settings(), self.partitions[0].voters.len());
-        let all = settings::with_defaults(&set, replicas);
+        let (set, first) = (self.settings(), self.partitions[0]);
+        let in_sync_min = settings::in_sync_min(first.voters.len(), first.has_spare);
+        let all = settings::with_defaults(&set, in_sync_min);
         all.map(|(name, value, _)| (name.into(), value)).collect()
     }
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use ringwood_core::limits::{GROUP_COUNT_MAX, NAME_SIZE_MAX, VOTER_COUNT_MAX};
-use ringwood_core::topology::{Level, Topology};
+use ringwood_core::topology::{Level, SPARED_FACTOR, Topology};
 use ringwood_net::client::admin::{Change, LogOptions, Overview};
 
 use crate::names::{check_topic, log_name};
@@ -27,6 +27,15 @@ pub struct Planner {
     node_count: usize,
 }
 
+/// The replicas of each partition.
+#[derive(Clone, Copy, Debug)]
+pub struct Replicas {
+    /// With the spare.
+    pub count: usize,
+    /// The replication factor is one less.
+    pub has_spare: bool,
+}
+
 impl Planner {
     #[must_use]
     pub fn new(overview: &Overview) -> Self {
@@ -47,12 +56,15 @@ impl Planner {
         self.node_count.min(FAULT_TOLERANT_COUNT)
     }
 
-    /// The replicas for a replication factor. In Raft, two replicas need both nodes, so they become
-    /// three where there are three nodes.
-    pub fn replicas(self, factor: i16) -> Result<usize, Error> {
+    /// The replicas for a replication factor. In Raft, two replicas need both nodes, so they get
+    /// a spare where there are three nodes.
+    pub fn replicas(self, factor: i16) -> Result<Replicas, Error> {
         match usize::try_from(factor) {
-            Ok(2) => Ok(self.default_replicas().max(2)),
-            Ok(count @ 1..=VOTER_COUNT_MAX) => Ok(count),
+            Ok(factor @ 1..=VOTER_COUNT_MAX) => {
+                let has_spare = factor == SPARED_FACTOR && self.node_count > factor;
+                let count = factor + usize::from(has_spare);
+                Ok(Replicas { count, has_spare })
+            }
             _ => Err(Error::new(
                 Code::InvalidReplicationFactor,
                 format!("the replication factor must be 1 to {VOTER_COUNT_MAX}"),
@@ -74,7 +86,7 @@ impl Planner {
         self,
         topic: &str,
         partitions: i32,
-        replicas: Option<usize>,
+        replicas: Option<Replicas>,
         settings: &Settings,
     ) -> Result<Change, Error> {
         check_topic(topic)?;
@@ -92,7 +104,7 @@ impl Planner {
     pub fn alter(
         self,
         logs: Vec<String>,
-        replicas: Option<usize>,
+        replicas: Option<Replicas>,
         old: &Settings,
         new: &Settings,
     ) -> Change {
@@ -105,12 +117,12 @@ impl Planner {
         topic: &str,
         partitions: Range<i32>,
         settings: &Settings,
-        voters: usize,
+        voters: Replicas,
         wanted: Option<usize>,
     ) -> Result<Change, Error> {
         // If the first will grow with the cluster, the new partitions must do so too.
-        let replicas = (wanted <= Some(voters)).then_some(voters);
-        let options = options(&Settings::new(), settings, replicas);
+        let replicas = (wanted <= Some(voters.count)).then_some(voters);
+        let options = options(&Settings::new(), settings, replicas).spare(voters.has_spare);
         Ok(Change::CreateLogs(new_logs(topic, partitions)?, options))
     }
 
@@ -125,8 +137,9 @@ impl Planner {
     }
 }
 
-fn options(old: &Settings, new: &Settings, replicas: Option<usize>) -> LogOptions {
-    (replicas.into_iter()).fold(settings::log_options(old, new), LogOptions::replicas)
+fn options(old: &Settings, new: &Settings, replicas: Option<Replicas>) -> LogOptions {
+    let options = settings::log_options(old, new);
+    replicas.map_or(options, |it| options.replicas(it.count).spare(it.has_spare))
 }
 
 /// The logs of these new partitions of a topic.
@@ -140,4 +153,74 @@ fn new_logs(topic: &str, partitions: Range<i32>) -> Result<Vec<String>, Error> {
         return Err(Error::new(Code::InvalidPartitions, rule));
     }
     Ok(partitions.map(|index| log_name(topic, index)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use ringwood_core::catalog::{Catalog, Health};
+    use ringwood_core::id::{GroupId, NodeId, UnixSeconds};
+    use ringwood_core::placement::Placement;
+    use ringwood_core::topology::Voter;
+
+    use super::*;
+
+    /// The settings that the catalog stores in another unit or form, and awkward values of each.
+    const VALUES: &str = "\
+        cleanup.policy delete compact compact,delete delete,compact
+        retention.ms -1 0 1 999 86400500 9223372036854775807
+        retention.bytes -5 -1 0 1 9223372036854775807
+        delete.retention.ms 0 86400000 9223372036854775807
+        min.compaction.lag.ms 0 1
+        max.compaction.lag.ms 1 9223372036854775807
+        min.cleanable.dirty.ratio 0.0 0.00012345678 0.5 1.0
+        max.message.bytes 0 1000 1048576 1048588 2000000
+        min.insync.replicas 1 2 9
+        segment.bytes 14 1073741824
+        segment.ms 1 9223372036854775807";
+
+    #[test]
+    fn every_declared_setting_reads_back_after_any_earlier_declaration() {
+        let voter = Voter {
+            id: NodeId(1),
+            name: "n1".into(),
+            address: "h:1".into(),
+        };
+        for seed in 0..100 {
+            let topology = Topology::fixed(std::slice::from_ref(&voter), &[], &Placement::SINGLE);
+            let (mut catalog, mut random) =
+                (Catalog::founding(topology), fastrand::Rng::with_seed(seed));
+            catalog.enable();
+            let found = catalog.entry(0, UnixSeconds(1), catalog.found(catalog.topology()));
+            catalog.apply(found).unwrap();
+            let (planner, mut old) = (Planner::of(catalog.topology()), None);
+            for id in 1..10 {
+                let rows = VALUES.lines().filter_map(|row| {
+                    let words = Vec::from_iter(row.split_whitespace());
+                    let value = words[random.usize(1..words.len())];
+                    random
+                        .bool()
+                        .then(|| (words[0].to_owned(), value.to_owned()))
+                });
+                let declared = Settings::from_iter(rows);
+                let edits =
+                    Vec::from_iter(declared.iter().map(|(name, it)| Edit::new(name, Some(it))));
+                let new = planner.edit(Settings::new(), &edits).unwrap();
+                let change = match &old {
+                    None => planner.create("t", 1, None, &new).unwrap(),
+                    Some(old) => planner.alter(vec!["t-0".into()], None, old, &new),
+                };
+                let action = catalog
+                    .plan(&change, &Health::default())
+                    .unwrap()
+                    .1
+                    .unwrap();
+                catalog
+                    .apply(catalog.entry(id, UnixSeconds(1), action))
+                    .unwrap();
+                let read = settings::of(&catalog.topology().logs[&GroupId(1)]);
+                assert_eq!(read, declared, "seed {seed}, after {old:?}");
+                old = Some(read);
+            }
+        }
+    }
 }

@@ -137,7 +137,7 @@ impl Reader {
         (self.element_count <= self.element_count_max).then_some(Some(count))
     }
 
-    fn nullable_array<T>(
+    pub(crate) fn nullable_array<T>(
         &mut self,
         read: impl Fn(&mut Self) -> Option<T>,
     ) -> Option<Option<Vec<T>>> {

@@ -32,6 +32,7 @@ const VERSIONS: &[(ApiKey, i16, i16)] = &[
     (ApiKey::DescribeLogDirs, 0, 4),
     (ApiKey::AlterReplicaLogDirs, 1, 2),
     (ApiKey::ElectLeaders, 0, 2),
+    (ApiKey::AlterPartitionReassignments, 0, 1),
     (ApiKey::ListPartitionReassignments, 0, 0),
     (ApiKey::DescribeAcls, 0, 3),
     (ApiKey::CreateAcls, 0, 3),
@@ -162,6 +163,11 @@ pub(crate) enum Query {
         is_unclean: bool,
         partitions: Selection,
     },
+    Reassign {
+        may_resize: bool,
+        /// `None` cancels.
+        topics: ByPartition<Option<Vec<i32>>>,
+    },
     ListReassignments(Selection),
     /// Any request about ACLs, with the number of its entries.
     Acls(usize),
@@ -215,8 +221,8 @@ pub(crate) struct NewTopic {
     pub(crate) name: String,
     pub(crate) partitions: i32,
     pub(crate) replicas: i16,
-    /// The brokers of each new partition, if the client places them.
-    pub(crate) assignments: Vec<Vec<i32>>,
+    /// The brokers of each new partition, numbered from 0, if the client places them.
+    pub(crate) assignments: Vec<(i32, Vec<i32>)>,
     pub(crate) settings: Vec<Edit>,
 }
 
@@ -332,7 +338,7 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
                     name: r.string()?,
                     partitions: r.i32()?,
                     replicas: r.i16()?,
-                    assignments: r.structs(|r| r.i32().and(r.array(Reader::i32)))?,
+                    assignments: r.structs(|r| r.i32().zip(r.array(Reader::i32)))?,
                     settings: r.structs(|r| edit(r, false))?,
                 })
             })?,
@@ -343,7 +349,7 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
                 Some(NewTopic {
                     name: r.string()?,
                     partitions: r.i32()?,
-                    assignments: r.structs(|r| r.array(Reader::i32))?,
+                    assignments: (0..).zip(r.structs(|r| r.array(Reader::i32))?).collect(),
                     ..NewTopic::default()
                 })
             })?,
@@ -374,6 +380,10 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
         ApiKey::ElectLeaders => Query::ElectLeaders {
             is_unclean: r.since(1, Reader::i8)? == 1,
             partitions: selection(r)?,
+        },
+        ApiKey::AlterPartitionReassignments => Query::Reassign {
+            may_resize: r.i32().map(|_timeout| r.version == 0)? || r.bool()?,
+            topics: by_partition(r, |r| r.nullable_array(Reader::i32))?,
         },
         ApiKey::ListPartitionReassignments => Query::ListReassignments(r.i32().and(selection(r))?),
         ApiKey::DescribeAcls => Query::Acls(0),

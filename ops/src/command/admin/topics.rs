@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use ringwood_kafka::topic::{self, Edit, Planner, Topic};
+use ringwood_kafka::topic::{self, Edit, Planner, Replicas, Topic};
 use ringwood_net::client::Client;
 use ringwood_net::client::admin::{Change, Overview, Plan};
 use serde_json::{Value, json};
@@ -274,8 +274,17 @@ async fn grow(
         let cause = format!("partitions can only be added, and topic {name} has {old}");
         return Err(Failure::new(Exit::Refused, cause).fix("give the new total"));
     }
-    let (voters, wanted) = (first.voters.len(), first.wanted_replicas);
-    let change = Planner::grow(name, old..count, &topic.settings(), voters, wanted);
+    let voters = Replicas {
+        count: first.voters.len(),
+        has_spare: first.has_spare,
+    };
+    let change = Planner::grow(
+        name,
+        old..count,
+        &topic.settings(),
+        voters,
+        first.wanted_replicas,
+    );
     let change = change.map_err(invalid)?;
     check_vacant(client, name, old..count)?;
     let summary = format!("grow topic {name} from {old} to {count} partitions");

@@ -157,6 +157,8 @@ impl Scrape {
         let log_count = topology.logs.iter().filter(|(group, log)| **group != CATALOG && !log.is_kept()).count();
         out.gauge("cluster_logs", "Logs in the cluster.", log_count)?;
         out.gauge("cluster_nodes", "Nodes in the cluster.", topology.nodes.len())?;
+        let reassigning = topology.logs.values().filter(|log| log.reassignment.is_some());
+        out.gauge("cluster_reassignments", "Partitions that a Kafka client's reassignment is moving.", reassigning.count())?;
         out.gauge("catalog_revision", "The catalog revision that the node has applied.", topology.revision)?;
         if let Some(has_leader) = self.shards().find_map(|it| it.catalog_has_leader) {
             out.gauge("catalog_has_leader", "Whether the node's catalog replica knows a leader.", u64::from(has_leader))?;

@@ -16,10 +16,12 @@ use tempfile::TempDir;
 
 use super::cluster::{Cluster, binary};
 use super::data::{LARGE_SIZE_MAX, Record, pick};
+use super::kafka::partition_of;
 use super::native::Session;
 use super::reference::{Log, Reference};
 use super::settings::Settings;
 use super::{DURATION, Era, LOGS, TOPICS, World, audit, lock};
+use crate::kafka::placement::{describe, reassign, reassignments};
 use crate::kafka::raw::Raw;
 use crate::nodes::{eventually, unused_address};
 use crate::{feed, stderr, tempdir};
@@ -134,6 +136,7 @@ impl<'a> Operator<'a> {
                 13..15 if !self.backups.is_empty() => self.drill(),
                 15 if mix.recreations => self.recreate_topic(),
                 16 if mix.member_changes && is_new => self.replace_node(),
+                17 if is_new => self.reassign(),
                 _ => {}
             }
             std::thread::sleep(Duration::from_millis(self.rng.u64(100..600)));
@@ -281,6 +284,37 @@ impl<'a> Operator<'a> {
             });
         }
         self.create((topic, logs));
+    }
+
+    /// Shrinks a partition to one replica, and grows it again before or after that move has ended.
+    fn reassign(&mut self) {
+        self.heal();
+        self.cluster.fleet().await_health();
+        let (log, name) = (pick(&mut self.rng, &LOGS), self.any_node());
+        let ((topic, index), mut brokers) = (partition_of(log), Vec::new());
+        let mut raw = Raw::connect(self.cluster.broker(&name));
+        eventually("three brokers are listed", || {
+            let listed = raw.call(9, &MetadataRequest::default()).brokers;
+            brokers = Vec::from_iter(listed.iter().map(|it| it.node_id));
+            brokers.len() == 3
+        });
+        for count in [1, self.rng.usize(2..=3)] {
+            self.rng.shuffle(&mut brokers);
+            self.world
+                .note(format_args!("reassign {log} to {:?}", &brokers[..count]));
+            eventually("the reassignment is accepted", || {
+                reassign(&mut raw, topic, index, Some(&brokers[..count])) == 0
+            });
+            match self.rng.u8(..3) {
+                0 if count == 1 => drop(reassign(&mut raw, topic, index, None)),
+                1 if count == 1 => {}
+                _ => {
+                    eventually("it ends", || reassignments(&mut raw).is_empty());
+                    let partition = describe(&mut raw, topic).remove(index as usize);
+                    assert_eq!(partition.replica_nodes, brokers[..count]);
+                }
+            }
+        }
     }
 
     /// Replaces a founder, dead or alive, with `n4`.

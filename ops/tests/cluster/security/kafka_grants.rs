@@ -134,6 +134,7 @@ fn check_topic_requests(roles: &mut Roles) {
         new!(IncrementalAlterConfigsRequest, resources: vec![it]),
     );
     roles.check("admin", 2, new!(ElectLeadersRequest));
+    roles.check("admin", 0, new!(AlterPartitionReassignmentsRequest));
     let it = new!(alter_replica_log_dirs_request::AlterReplicaLogDirTopic, name: topic(), partitions: vec![0]);
     let it = new!(alter_replica_log_dirs_request::AlterReplicaLogDir, topics: vec![it]);
     roles.check("admin", 2, new!(AlterReplicaLogDirsRequest, dirs: vec![it]));

@@ -31,6 +31,7 @@ impl Model {
             .filter(|log| placement.shard_of(log.group) == ShardId(shard));
         let view = |log: &LogName| LogView {
             voters: &[NodeId(1), NodeId(2), NodeId(3)],
+            assigned: &[],
             group: log.group,
             term: Term(1),
             leader: Some(NodeId(1)),
@@ -97,6 +98,20 @@ fn leaders_spread_after_the_hold_off_and_then_stay() {
 fn shards_with_one_log_each_choose_different_nodes() {
     let counts = [0, 1, 2].map(|shard| Model::new(3, shard, 3).run(10));
     assert_eq!(counts, [[1, 0, 0], [0, 1, 0], [0, 0, 1]]);
+}
+
+#[test]
+fn an_assigned_log_goes_to_the_first_of_its_nodes_that_is_stable() {
+    let mut model = Model::new(24, 0, 1);
+    model.logs[0].assigned = &[NodeId(3), NodeId(2)];
+    model.logs[1].assigned = &[NodeId(9), NodeId(3), NodeId(1)];
+    for log in &mut model.logs[2..] {
+        log.assigned = &[NodeId(1), NodeId(2), NodeId(3)];
+    }
+    model.stable_since[2] = None;
+    assert_eq!(model.run(60), [23, 1, 0]);
+    model.stable_since[2] = Some(model.now);
+    assert_eq!(model.run(60), [22, 1, 1]);
 }
 
 #[test]

@@ -59,11 +59,32 @@ final class Cluster extends Suite {
                 () -> admin.listPartitionReassignments(Set.of(partition)).reassignments());
         check("reassign", () -> admin.alterPartitionReassignments(
                 Map.of(partition, Optional.of(new NewPartitionReassignment(List.of(node.id()))))).all());
+        reassignments(node.id());
         check("features",
                 () -> new TreeSet<>(admin.describeFeatures().featureMetadata().get().finalizedFeatures().keySet()));
         check("metadata quorum", () -> admin.describeMetadataQuorum().quorumInfo().get().voters().size());
         check("producers",
                 () -> admin.describeProducers(List.of(partition)).all().get().get(partition).activeProducers().size());
+    }
+
+    private void reassignments(int id) throws Exception {
+        check("reassign to an unknown broker", () -> reassign(partition, List.of(9)));
+        check("reassign to one broker twice", () -> reassign(partition, List.of(id, id)));
+        check("reassign to a negative id", () -> reassign(partition, List.of(-1)));
+        check("reassign an unknown topic", () -> reassign(absent, List.of(id)));
+        check("reassign an unknown partition", () -> reassign(new TopicPartition(partition.topic(), 1), List.of(id)));
+        check("cancel no reassignment", () -> admin.alterPartitionReassignments(Map.of(partition, Optional.empty())).all());
+        check("reassign with the same factor", () -> admin.alterPartitionReassignments(
+                Map.of(partition, Optional.of(new NewPartitionReassignment(List.of(id)))),
+                new AlterPartitionReassignmentsOptions().allowReplicationFactorChange(false)).all());
+        check("one refusal leaves the other partitions", () -> {
+            var target = Optional.of(new NewPartitionReassignment(List.of(id)));
+            return admin.alterPartitionReassignments(Map.of(partition, target, absent, target)).values().get(partition);
+        });
+    }
+
+    private KafkaFuture<Void> reassign(TopicPartition moved, List<Integer> to) {
+        return admin.alterPartitionReassignments(Map.of(moved, Optional.of(new NewPartitionReassignment(to)))).all();
     }
 
     private void security() {

@@ -1,4 +1,5 @@
 import java.io.*;
+import java.nio.file.*;
 import java.util.*;
 import java.util.function.Consumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
@@ -7,19 +8,21 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.utils.internals.Exit;
 import org.apache.kafka.tools.*;
 import org.apache.kafka.tools.consumer.group.ConsumerGroupCommand;
+import org.apache.kafka.tools.reassign.ReassignPartitionsCommand;
 
 /** Kafka's command-line tools, called in this process. A result is the exit code and the standard output. */
 final class Tools extends Suite {
     private static final Map<String, Consumer<String[]>> MAINS = Map.of(
             "topics", TopicCommand::main, "configs", ConfigCommand::main, "get-offsets", GetOffsetShell::main,
             "consumer-groups", ConsumerGroupCommand::main, "log-dirs", LogDirsCommand::main,
-            "transactions", Tools::transactionsMain);
+            "transactions", Tools::transactionsMain, "reassign-partitions", ReassignPartitionsCommand::main);
     /** Patterns for what varies between runs or is a broker's own wording, and their replacements. */
     private static final String[][] VARYING = {
         {"TopicId: (?!A{22})\\S+", "TopicId: ID"},
         {"reader-[-0-9a-f]+", "MEMBER"},
         {"/?127[.0-9]+(:\\d+)?", "ADDRESS"},
         {"\"logDir\":\"[^\"]*\"", "\"logDir\":DIR"},
+        {"\"log_dirs\":\\[\"/[^\"]*\"", "\"log_dirs\":[DIR"},
         {"\"size\":[1-9]\\d*", "\"size\":SIZE"},
         {"(Error while executing topic command) :.*", "$1"},
         {"(\\w+Exception):.*", "$1"},
@@ -32,6 +35,7 @@ final class Tools extends Suite {
 
     private final Map<String, Integer> runs = new HashMap<>();
     private String brokerId;
+    private Path file;
     private int exitCode;
 
     Tools(String broker) {
@@ -44,6 +48,7 @@ final class Tools extends Suite {
         topics();
         configs();
         offsetsAndSizes();
+        reassignments();
         groups();
         transactions();
     }
@@ -109,6 +114,24 @@ final class Tools extends Suite {
         fill(new TopicPartition("sized", 0), 1);
         tool("log-dirs --describe --topic-list sized");
         tool("log-dirs --describe --topic-list sized --broker-list BROKER");
+    }
+
+    private void reassignments() throws Exception {
+        file = Files.createTempFile("reassignment", ".json");
+        try {
+            Files.writeString(file, "{\"version\":1,\"topics\":[{\"topic\":\"sized\"}]}");
+            tool("reassign-partitions --generate --topics-to-move-json-file FILE --broker-list BROKER");
+            Files.writeString(file, "{\"version\":1,\"partitions\":[{\"topic\":\"sized\",\"partition\":0,\"replicas\":["
+                    + brokerId + "]}]}");
+            change("reassign-partitions --execute --reassignment-json-file FILE --throttle 5000000");
+            tool("configs --describe --broker BROKER");
+            tool("reassign-partitions --list");
+            change("reassign-partitions --verify --reassignment-json-file FILE");
+            tool("configs --describe --broker BROKER");
+            change("reassign-partitions --cancel --reassignment-json-file FILE");
+        } finally {
+            Files.delete(file);
+        }
     }
 
     private void groups() throws Exception {
@@ -197,7 +220,8 @@ final class Tools extends Suite {
 
     /** The exit code, and then the lines that are not empty. */
     private List<String> output(String command) {
-        String[] words = (command.replace("BROKER", brokerId) + " --bootstrap-server " + broker).split(" ");
+        String[] words = (command.replace("BROKER", brokerId).replace("FILE", String.valueOf(file))
+                + " --bootstrap-server " + broker).split(" ");
         var printed = new ByteArrayOutputStream();
         PrintStream out = System.out;
         System.setOut(new PrintStream(printed));

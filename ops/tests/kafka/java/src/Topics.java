@@ -30,6 +30,12 @@ final class Topics extends Suite {
         check("0 replicas", () -> created(new NewTopic("refused", 1, (short) 0), false));
         check("more replicas than brokers", () -> created(new NewTopic("refused", 1, (short) 3), false));
         check("manual placement", () -> created(new NewTopic("placed", Map.of(0, List.of(node().id()))), false));
+        int id = node().id();
+        check("placement on an unknown broker", () -> created(new NewTopic("refused", Map.of(0, List.of(9))), false));
+        check("placement on one broker twice", () -> created(new NewTopic("refused", Map.of(0, List.of(id, id))), false));
+        check("placement on no broker", () -> created(new NewTopic("refused", Map.of(0, List.of())), false));
+        check("placement with a gap",
+                () -> created(new NewTopic("refused", Map.of(0, List.of(id), 2, List.of(id))), false));
         check("one name twice in a request", () -> {
             var request = new CreateTopicsRequestData().setTimeoutMs(PATIENCE_MS);
             for (int count = 1; count <= 2; count++) {
@@ -85,6 +91,9 @@ final class Topics extends Suite {
         check("grow an unknown topic", () -> grow("absent", NewPartitions.increaseTo(4), false));
         check("grow with manual placement",
                 () -> grow("grown", NewPartitions.increaseTo(5, List.of(List.of(node().id()))), false));
+        check("grow with too few placements",
+                () -> grow("grown", NewPartitions.increaseTo(7, List.of(List.of(node().id()))), false));
+        check("grow onto an unknown broker", () -> grow("grown", NewPartitions.increaseTo(6, List.of(List.of(9))), false));
     }
 
     private void ids() throws Exception {
