@@ -59,9 +59,7 @@ pub use progress::{Progress, State as ProgressState};
 #[doc(hidden)]
 pub use scope::ConfigurationReport;
 pub use timer::Timeouts;
-#[doc(hidden)]
-pub use unsure::FORGOTTEN_TERM_COUNT;
-pub use unsure::Report;
+pub use unsure::{FORGOTTEN_TERM_COUNT, Report};
 
 use candidate::{VoteReply, VoteRequest, Votes};
 use configuration::History;

@@ -36,6 +36,7 @@ use crate::id::{Index, Nanos, NodeId, Term};
 use crate::log::{Doubt, HardState, Tail};
 
 /// Terms skipped after an accepted loss: more than a quorum can have forgotten.
+#[doc(hidden)]
 pub const FORGOTTEN_TERM_COUNT: u64 = 1 << 20;
 
 /// Added to the request number when the rounds restart. Even, and without a small multiple near
