@@ -139,7 +139,7 @@ fn a_partition_without_a_quorum_fails_and_leaves_the_others_alone() {
     let mut brokers = Brokers::start(3, "");
     let mut raw = brokers.connect("n1");
     raw.create("scratch", 3, 1, &[]);
-    assert_eq!(raw.create("orders", 3, 2, &[]).replication_factor, 3);
+    assert_eq!(raw.create("orders", 3, 2, &[]).replication_factor, 2);
     let on_n3 = |index: &i32| {
         brokers.fleet.json(&format!("log describe scratch-{index}"))["leader"] == "n3"
     };
