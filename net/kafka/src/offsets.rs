@@ -32,8 +32,9 @@ pub(crate) const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 /// How long a start offset is reported to producers before it is read again.
 const START_CACHE_TIME: Duration = Duration::from_secs(1);
-/// How long that read may delay an acknowledgement.
+/// How long that read may delay an acknowledgement, if an older start is known and if none is.
 const START_TIMEOUT: Duration = Duration::from_millis(50);
+const FIRST_START_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The start offsets of the logs that were written recently, and when each was read.
 pub(crate) type Starts = BTreeMap<GroupId, (Option<u64>, Instant)>;
@@ -149,7 +150,8 @@ impl Broker {
         if let Some((start, _)) = cached.filter(|(_, at)| at.elapsed() < START_CACHE_TIME) {
             return start;
         }
-        let start = timeout(START_TIMEOUT, partition.recent_start(end))
+        let limit = cached.map_or(FIRST_START_TIMEOUT, |_| START_TIMEOUT);
+        let start = timeout(limit, partition.recent_start(end))
             .await
             .ok()
             .and_then(Result::ok);
