@@ -84,9 +84,7 @@ def records():
     # A full default batch of small records, and a record beyond the limit.
     many = [{"key": b"k", "value": b"v" * 80, "headers": [("a", b"b")]}] * 10_000
     assert send("records", many, **{"linger.ms": 5000}) == list(range(15, 10_015))
-    (error,) = send(
-        "records", [{"value": b"x" * 2_000_000}], **{"message.max.bytes": 5_000_000, "compression.type": "gzip"}
-    )
+    (error,) = send("records", [{"value": b"x" * 2_000_000}], **{"message.max.bytes": 5_000_000})
     assert error.code() == KafkaError.MSG_SIZE_TOO_LARGE
     assert result(tool.delete_records([TopicPartition("records", 0, 10)])).low_watermark == 10
     assert reader.get_watermark_offsets(TopicPartition("records", 0), TIMEOUT) == (10, 10_015)
