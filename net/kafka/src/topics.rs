@@ -181,7 +181,14 @@ impl Broker {
                 let (voters, wanted) =
                     (Replicas { count, has_spare }, first.wanted.map(usize::from));
                 let settings = settings::of(&first);
-                let change = Planner::grow(&topic.name, added.clone(), &settings, voters, wanted)?;
+                let change = Planner::grow(
+                    &topic.name,
+                    added.clone(),
+                    &settings,
+                    voters,
+                    wanted,
+                    first.record_size_max,
+                )?;
                 check_vacant(&self.client, &topic.name, added.clone())?;
                 let factor = replication_factor(count, has_spare);
                 let change = self.assign(change, &topic, added.len(), factor)?;

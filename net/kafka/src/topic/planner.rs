@@ -119,10 +119,13 @@ impl Planner {
         settings: &Settings,
         voters: Replicas,
         wanted: Option<usize>,
+        record_size_max: Option<u64>,
     ) -> Result<Change, Error> {
         // If the first will grow with the cluster, the new partitions must do so too.
         let replicas = (wanted <= Some(voters.count)).then_some(voters);
         let options = options(&Settings::new(), settings, replicas).spare(voters.has_spare);
+        // A `max.message.bytes` that release 0.1.2 has stored is no limit of the log.
+        let options = options.max_record_size(record_size_max);
         Ok(Change::CreateLogs(new_logs(topic, partitions)?, options))
     }
 

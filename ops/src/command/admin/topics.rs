@@ -284,6 +284,7 @@ async fn grow(
         &topic.settings(),
         voters,
         first.wanted_replicas,
+        first.max_record_size,
     );
     let change = change.map_err(invalid)?;
     check_vacant(client, name, old..count)?;

@@ -185,6 +185,9 @@ fn large_records_wait_for_the_upgrade_from_0_1_2() {
         fleet.binary = binary.into();
         fleet.serve("n1", &format!("--kafka {broker}"));
         fleet.await_health();
+        if binary == old {
+            fleet.run("topic create wide -c max.message.bytes=100000000");
+        }
         fleet.binary = CURRENT.into();
         fleet.fails(5, raise, "need feature level 3");
         fleet.fails(
@@ -201,6 +204,8 @@ fn large_records_wait_for_the_upgrade_from_0_1_2() {
             fleet.kill("n1");
         }
     }
+    fleet.run("topic alter wide --partitions 2");
+    fleet.run("topic alter wide -c flush.ms=5");
     let (raw, wide) = (&mut Raw::connect(&broker), keyed(&noise(1, 70_000), "wide"));
     assert_eq!(
         send(raw, "t", wide.clone(), 0).0,
