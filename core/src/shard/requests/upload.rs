@@ -22,7 +22,7 @@ use crate::topology::Level;
 /// queue behind them.
 const UNCOMMITTED_COUNT_MAX: u64 = 2;
 /// After this long without a fragment, other writers no longer wait.
-const PATIENCE: Nanos = Nanos::from_millis(1_000);
+const FRAGMENT_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 /// Writers that have waited get this long to retry, before the next upload starts.
 const TURN: Nanos = Nanos::from_micros(2 * RETRY_AFTER_US as u64);
 
@@ -93,7 +93,7 @@ impl Requests<'_> {
     fn active_upload(&mut self, slot: Slot) -> Option<&mut Upload> {
         let now = self.cx.now;
         let upload = self.upload(slot);
-        upload.filter(|it| it.waiting.is_some() || now.since(it.answered_at) < PATIENCE)
+        upload.filter(|it| it.waiting.is_some() || now.since(it.answered_at) < FRAGMENT_TIMEOUT)
     }
 
     /// Refuses a request whose block would end an upload.
