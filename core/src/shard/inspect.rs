@@ -2,7 +2,8 @@
 
 use super::Shard;
 use super::storage::evict_below;
-use crate::id::Nanos;
+use crate::id::{GroupId, Nanos};
+use crate::log::HardState;
 use crate::raft::{Raft, Timeouts};
 
 impl Shard {
@@ -33,6 +34,11 @@ impl Shard {
             .groups
             .iter_with_retired()
             .map(|group| group.raft())
+    }
+
+    /// The term and vote that a new replica of this group would start with.
+    pub(crate) fn inherited_vote(&self, group: GroupId) -> HardState {
+        self.replicas.journal.hard_state(group)
     }
 
     /// The first offset of the log at this position in [`rafts`](Self::rafts).

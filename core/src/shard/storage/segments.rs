@@ -239,6 +239,7 @@ impl Storage<'_> {
             .put_slice(&footer.encode());
         let buffer = self.storage.segment_memory.cut();
         let footer = self.new_write(slot, file.header.segment, file.size, buffer);
+        let next = Some(next);
         self.storage.writers[slot].stage = Stage::Sealing { footer, next };
         self.write_segment(slot);
     }
@@ -397,8 +398,9 @@ impl Storage<'_> {
             Stage::Sealing { footer, next } => {
                 drop(footer); // The next write may need its buffer.
                 match next {
-                    Content::Batch(batch) => self.plan_segment(slot, batch, None),
-                    Content::Link(file) => self.plan_link(slot, file),
+                    Some(Content::Batch(batch)) => self.plan_segment(slot, batch, None),
+                    Some(Content::Link(file)) => self.plan_link(slot, file),
+                    None => {}
                 }
             }
             Stage::Writing { plan, .. } => *stage = Stage::Stored(plan),
@@ -417,7 +419,12 @@ impl Storage<'_> {
             return self.copy_instead(file);
         }
         self.storage.shortage = Some(shortage);
-        let write = self.storage.writers[slot].stage.write_mut();
+        let stage = &mut self.storage.writers[slot].stage;
+        if let Stage::Sealing { next, .. } = stage {
+            // A batch holds the journal's buffers, which votes and deletions need on a full disk.
+            *next = None;
+        }
+        let write = stage.write_mut();
         write.expect("the stage has a write").retry_at = Some(self.cx.now.after(FULL_PAUSE));
     }
 

@@ -19,7 +19,8 @@ pub(super) enum Stage {
     /// Writing the footer of the active segment, if the blocks start a new one.
     Sealing {
         footer: PendingWrite,
-        next: Content,
+        /// `None` after the footer was refused. The blocks are collected again once it is stored.
+        next: Option<Content>,
     },
     Writing {
         write: PendingWrite,

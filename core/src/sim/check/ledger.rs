@@ -335,6 +335,18 @@ impl Ledger {
         self.found = Some((state, beyond));
     }
 
+    /// Records the votes that outlived both their replicas and disk corruption. A new replica inherits
+    /// such a vote, and does not write it again.
+    pub(crate) fn on_votes_found(&mut self, vote_of: impl Fn(GroupId) -> HardState) {
+        let states = self.found.iter_mut().flat_map(|(states, _)| states);
+        for (state, group) in states.zip(&self.groups) {
+            let found = vote_of(*group);
+            if state.hard.term == Term(0) && found.term <= state.unseen_term {
+                state.hard = found;
+            }
+        }
+    }
+
     /// Finds a prefix of `batches` that, applied to the durable state, gives the recovered state. Returns that
     /// state and the prefix's length.
     fn find<'r>(

@@ -34,8 +34,10 @@ impl RecoveryTimer {
     /// Asserts that the wait took at most `timeout_count` election timeouts, plus retry pauses.
     pub(crate) fn check(&self, timeout_count: u64, world: &World<'_>) {
         let span = world.now.since(self.from);
-        let timeout = self.timeout.max(longest_timeout(world));
         let swarm = &world.swarm;
+        // Each step of a recovery takes a round trip, also where that exceeds the longest election timeout.
+        let round_trip = Nanos(2 * swarm.delay.after(swarm.delay_spread).0);
+        let timeout = self.timeout.max(longest_timeout(world)).max(round_trip);
         let pauses = swarm.client_patience.after(swarm.redial_span);
         let mut longest = Nanos(timeout_count * timeout.0)
             .after(pauses)

@@ -224,6 +224,7 @@ impl Oracle {
     /// Checks what a new process recovered, and forgets its predecessor's volatile state.
     pub(crate) fn on_opened(&mut self, node: Party, shard: &Shard, marks: &mut Marks) {
         self.ledgers[node].on_recovered(shard.stored_rafts(), marks);
+        self.ledgers[node].on_votes_found(|group| shard.inherited_vote(group));
         self.replicas[node].fill_with(Replica::default);
         for raft in shard.rafts() {
             self.begin(node, self.group(raft.group().0), raft);

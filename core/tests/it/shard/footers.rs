@@ -7,8 +7,9 @@ use ringwood_core::id::{Index, Term};
 use ringwood_core::limits::{SECTOR_SIZE, SEGMENT_POINT_DISTANCE};
 use ringwood_core::log::block::BlockHeader;
 use ringwood_core::log::footer::{SEGMENT_FOOTER_SIZE, SegmentFooter};
+use ringwood_core::log::ring::Ring;
 use ringwood_core::log::segment::{SegmentHeader, SegmentState};
-use ringwood_core::shard::Effect;
+use ringwood_core::shard::{Effect, Shape, Shortage};
 
 use crate::support::Bench;
 use crate::support::block::{header_of, positions};
@@ -171,4 +172,36 @@ fn a_crash_after_writing_a_footer_loses_nothing() {
     for number in 0..2 {
         assert!(!walk(bench.segment(LOG, number)).blocks.is_empty());
     }
+}
+
+#[test]
+fn a_refused_footer_leaves_the_journal_its_buffers() {
+    let shape = Shape {
+        ring: Ring {
+            file_count: 12,
+            ..Shape::SMALL.ring
+        },
+        segment_write_size: 64 << 10,
+        ..Shape::SMALL
+    };
+    let mut bench = Bench::with_logs(2, shape);
+    let end = bench.fill_to_segment(LOG, 0, 0, RECORD_SIZE);
+    // The next batch of the first log needs a new segment, and has blocks in every buffer.
+    for round in 0..9 {
+        bench.fill(LOG, end + round..end + round + 1, 4_000);
+        bench.fill(2, 3 * round..3 * round + 3, RECORD_SIZE);
+    }
+    bench.disk.shortage = Some(Shortage::Space);
+    bench.fill(LOG, end + 9..end + 10, RECORD_SIZE);
+    bench.turns(20);
+    bench.fill(2, 27..37, RECORD_SIZE);
+
+    bench.disk.shortage = None;
+    bench.turns(1_000);
+    assert_eq!(bench.segments(LOG), [0, 1]);
+    assert_eq!(bench.end_offset(LOG), end + 10);
+    assert_eq!(
+        bench.fetch(LOG, end + 9),
+        record(RECORD_SIZE, end as u8 + 9)
+    );
 }
