@@ -82,6 +82,15 @@ pub(crate) struct Args {
 }
 
 impl Args {
+    fn check_size(&self, size_max: u64) -> Result<(), Failure> {
+        if self.size <= size_max {
+            return Ok(());
+        }
+        let cause = format!("a record of {} is too large", show_size(self.size));
+        let fix = format!("use a --size of at most {}", show_size(size_max));
+        Err(Failure::new(Exit::Usage, cause).fix(fix))
+    }
+
     fn source(&self) -> Result<Source, Failure> {
         let Some(count) = self.count else {
             if std::io::stdin().is_terminal() {
@@ -94,15 +103,7 @@ impl Args {
             return Err(Failure::new(Exit::Usage, "--skip is greater than --count")
                 .fix("give the --count of the run that you resume"));
         }
-        if self.size > LARGE_RECORD_SIZE_MAX as u64 {
-            let size = show_size(self.size);
-            return Err(
-                Failure::new(Exit::Usage, format!("a record of {size} is too large")).fix(format!(
-                    "use a --size of at most {}",
-                    show_size(LARGE_RECORD_SIZE_MAX as u64)
-                )),
-            );
-        }
+        self.check_size(LARGE_RECORD_SIZE_MAX as u64)?;
         Generated::new(count, self.size as usize)
             .map(|generated| Source::Generated(generated.starting_at(self.skip)))
             .ok_or_else(|| {
@@ -124,6 +125,11 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         _ = stop.requested() => return Ok(Exit::Interrupted),
     };
     connect::require_log(&client, &args.log)?;
+    if args.size > RECORD_SIZE_MAX as u64
+        && let Some(size_max) = record_size_max(&client, &args.log).await
+    {
+        args.check_size(size_max)?;
+    }
     let appender = Appender {
         client: &client.with_token(args.options.fence.unwrap_or(0)),
         options: &args.options,
@@ -187,6 +193,13 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         }
         Ending::Refused(error) => Err(append_failure(&tally.refused_prefix(), error)),
     }
+}
+
+/// The log's limit for a record, if the cluster answers.
+async fn record_size_max(client: &Client, log: &str) -> Option<u64> {
+    let overview = client.overview().await.ok()?;
+    let log = overview.logs.iter().find(|it| it.name == log)?;
+    Some(log.max_record_size.unwrap_or(RECORD_SIZE_MAX as u64))
 }
 
 #[derive(Debug)]
@@ -294,12 +307,9 @@ impl Appender<'_> {
         let ready = self.source.take_ready()?;
         if let (Ready::Record(record), Source::Lines(lines)) = (&ready, &self.source)
             && record.size() as u64 > self.size_max
-            && let Ok(overview) = self.client.overview().await
+            && let Some(size_max) = record_size_max(self.client, self.log).await
         {
-            let log = overview.logs.iter().find(|it| it.name == self.log);
-            self.size_max = log
-                .and_then(|it| it.max_record_size)
-                .unwrap_or(self.size_max);
+            self.size_max = size_max;
             if record.size() as u64 > self.size_max {
                 return Err(LineError::AboveLimit(lines.line(), self.size_max));
             }

@@ -196,9 +196,9 @@ fn large_records_wait_for_the_upgrade_from_0_1_2() {
             "need feature level 3",
         );
         fleet.fails(
-            5,
+            2,
             "append t-0 --count 1 --size 2MiB",
-            "a record is too large",
+            "use a --size of at most 1MiB",
         );
         if binary == old {
             fleet.kill("n1");
