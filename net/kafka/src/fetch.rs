@@ -376,23 +376,23 @@ impl Response<'_> {
             let Some((at, read, _slot)) = reads.pop_front() else {
                 return;
             };
-            let (room, is_first) = (self.room(), self.size == 0 && self.memory.available() > 0);
-            let it = &mut self.partitions[at];
-            let partition = Partition::new(&broker.client, &it.log, it.group);
-            // A large record is read only if the response takes it.
-            let takes = |large: Fragments| is_first || large.body_size() <= room.min(it.size_max);
+            let (log, group) = (self.partitions[at].log.clone(), self.partitions[at].group);
+            let partition = Partition::new(&broker.client, &log, group);
             let read = async {
                 Ok(match read.await.unwrap_or(Err(FetchError::TimedOut))? {
-                    Either::Right(page) if page.fragments().is_some_and(takes) => {
+                    Either::Right(page)
+                        if page.fragments().is_some_and(|it| self.reserve(at, it)) =>
+                    {
                         Either::Right(partition.complete(page).await?)
                     }
                     read => read,
                 })
             };
-            let result = match broker.unless_leaderless(&it.log, read).await {
+            let result = match broker.unless_leaderless(&log, read).await {
                 _ if !partition.is_current() => Err(FetchError::UnknownLog),
                 result => result.unwrap_or(Err(FetchError::TimedOut)),
             };
+            let it = &mut self.partitions[at];
             match result {
                 Ok(Either::Right(page)) if page.fragments().is_some() => {
                     it.set_offsets(Offsets::of(&page));
@@ -414,9 +414,21 @@ impl Response<'_> {
                     // Records that were added earlier are still delivered.
                     it.error = Some(code_of(error)).filter(|_| it.records.is_empty());
                     self.is_final = true;
+                    self.memory.set(self.memory_size);
                 }
             }
         }
+    }
+
+    /// Charges a large record before it is read. Returns false if the response does not take it.
+    fn reserve(&mut self, at: usize, large: Fragments) -> bool {
+        let (size, size_max) = (large.body_size(), self.partitions[at].size_max);
+        let is_first = self.size == 0 && self.memory.available() > 0;
+        let is_taken = is_first || size <= self.room().min(size_max);
+        if is_taken {
+            self.memory.set(self.memory_size + size);
+        }
+        is_taken
     }
 
     fn add(&mut self, at: usize, read: &Page) {

@@ -12,6 +12,7 @@ use crate::lock;
 const MIB: usize = 1 << 20;
 /// What an array element of a request takes once it is decoded and answered.
 pub(crate) const ELEMENT_SIZE: usize = 256;
+pub(crate) const LARGE_CHECK_COUNT: u32 = 2;
 
 /// The shares, apart from that of the groups.
 pub(crate) struct Budget {
@@ -29,7 +30,7 @@ pub(crate) struct Budget {
     pub(crate) reads: Semaphore,
     /// Searches by time, which read as much. They are slow, so they do not take the slots of fetches.
     pub(crate) searches: Semaphore,
-    /// Checks of large batches, which take up to 32 MiB each.
+    /// Checks of large batches. A compressed batch takes all slots.
     pub(crate) large_checks: Semaphore,
 }
 
@@ -43,7 +44,7 @@ impl Default for Budget {
             records: Pool::new(64 * MIB, 32 * MIB),
             reads: Semaphore::new(28),
             searches: Semaphore::new(4),
-            large_checks: Semaphore::new(2),
+            large_checks: Semaphore::new(LARGE_CHECK_COUNT as usize),
         }
     }
 }

@@ -26,7 +26,7 @@ use tokio::time::timeout;
 
 use crate::access::User;
 use crate::leaders::Hint;
-use crate::memory::{Charge, Owner, Pool};
+use crate::memory::{Charge, LARGE_CHECK_COUNT, Owner, Pool};
 use crate::names::log_name;
 use crate::partition::Partition;
 use crate::settings::Rules;
@@ -118,6 +118,7 @@ async fn check(
     batch: &kafka::Batch,
     rules: Rules,
     now: i64,
+    charge: &mut Charge,
 ) -> Result<(Batch, usize), Error> {
     let level = broker.topology().level;
     if batch.bytes().len() <= kafka::SIZE_MAX {
@@ -126,7 +127,13 @@ async fn check(
             plain => return to_append(batch, &plain?, &rules, level, now),
         }
     }
-    let (batch, _slot) = (batch.clone(), broker.memory.large_checks.acquire().await);
+    let (slot_count, plain_size) = match batch.attributes() & CODEC_MASK {
+        0 => (1, 0),
+        _ => (LARGE_CHECK_COUNT, LARGE_PLAIN_SIZE_MAX),
+    };
+    let _slots = broker.memory.large_checks.acquire_many(slot_count).await;
+    charge.set(batch.bytes().len() + plain_size);
+    let batch = batch.clone();
     let checked = spawn_blocking(move || {
         let plain = batch.strict_plain(LARGE_PLAIN_SIZE_MAX)?;
         to_append(&batch, &plain, &rules, level, now)
@@ -307,7 +314,7 @@ impl Producer {
             .elapsed()
             .map_or(0, |it| it.as_millis() as i64);
         let mut charge = pool.charge(&owner, size);
-        let (mut append, size) = check(broker, &batch, *rules, now).await?;
+        let (mut append, size) = check(broker, &batch, *rules, now, &mut charge).await?;
         charge.set(size);
         if let Some((producer, position)) = batch.producer().zip(position) {
             append = append.sequenced(producer.id, producer.epoch, position.sequence);

@@ -21,7 +21,7 @@ use crate::partition::{Partition, request};
 const POLL_SIZE: usize = 64 << 10;
 const POLL_WAIT: Duration = Duration::from_secs(1);
 
-/// A partition's position in its request, and the new records. `None` if the poll has failed.
+/// A partition's position in its request, and the new records. `None` if the poll has ended without them.
 pub(crate) type Arrival = (usize, Option<Rc<Page>>);
 
 /// A log, and how it is read.
@@ -148,9 +148,9 @@ impl Tails {
         loop {
             let mut request = request(from, POLL_SIZE, isolation);
             request.wait = POLL_WAIT;
-            let read = self.read(&log, source, request);
-            let read = async { partition.complete(read.await?).await }.await;
-            let read = read.ok().filter(|_| partition.is_current());
+            // Each consumer reads a large record itself, within the memory budget.
+            let read = self.read(&log, source, request).await.ok();
+            let read = read.filter(|it| it.fragments().is_none() && partition.is_current());
             let mut by_log = self.by_log.borrow_mut();
             let tail = by_log.get_mut(&source).expect("only this task removes it");
             tail.waiters.retain(|(waiter, _)| !waiter.is_closed());
