@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::nodes::eventually;
 use crate::offline::{await_checkpoint, document, dump, flip, number};
-use crate::{Dev, stderr, tempdir};
+use crate::{Dev, setting, stderr, tempdir};
 
 /// About 1 KiB each: enough for two segment writes, and few enough to stay in the journal too.
 const LINE_COUNT: usize = 6_000;
@@ -84,7 +84,7 @@ fn a_flipped_byte_in_every_file_changes_nothing_that_is_read() {
     }
 
     // Damage every file of one node, at new positions each round, including the last flush.
-    for round in 0..4 {
+    for round in 0..setting("CORRUPTION_ROUNDS", 2).min(4) {
         let bad = node(1 + round % 3);
         let journal = bad.join("journal-0");
         let segment = bad.join("log-1/segment-00000000");

@@ -237,6 +237,11 @@ fn json(output: &Output) -> Value {
         .unwrap_or_else(|error| panic!("{error}; stderr: {errors}"))
 }
 
+/// A test's size, which `.ci/soak` raises through the environment.
+fn setting(name: &str, default: usize) -> usize {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap())
+}
+
 fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }

@@ -9,11 +9,7 @@ use serde_json::{Value, json};
 
 use crate::fleet::Fleet;
 use crate::nodes::{eventually, unused_address};
-use crate::{Served, next_line};
-
-fn setting(name: &str, default: usize) -> usize {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap())
-}
+use crate::{Served, next_line, setting};
 
 #[test]
 fn a_move_obeys_the_rate_limit_until_it_is_lifted() {

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::nodes::eventually;
-use crate::{Dev, feed, json, ringwood, stderr, tempdir};
+use crate::{Dev, feed, json, ringwood, setting, stderr, tempdir};
 
 /// Of 1 KiB each: enough for three segment writes, and few enough to stay in the journal too.
 const RECORD_COUNT: u64 = 7_000;
@@ -249,7 +249,7 @@ fn only_bad(node: &Path) -> Value {
 fn check_random_corruption(path: &Path, whole: &[u8]) {
     let mut random = fastrand::Rng::with_seed(1);
     let mut draw = move |bound: usize| random.usize(..bound);
-    for round in 0..12 {
+    for round in 0..setting("CORRUPTION_ROUNDS", 3) {
         let mut image = whole[..whole.len().min(512 << 10)].to_vec();
         for _ in 0..20 {
             let from = draw(image.len() - 4096);

@@ -13,8 +13,8 @@ use serde_json::Value;
 use crate::nodes::eventually;
 use crate::{Dev, Served, await_death, feed, json, ringwood, stderr, tempdir};
 
-/// Enough 1 KiB records to exceed one segment.
-const RECORD_COUNT: &str = "72000";
+/// Enough 1 KiB records to exceed a segment of 16 MiB.
+const RECORD_COUNT: &str = "21000";
 pub(crate) const SECTOR_SIZE: u64 = 4096;
 
 fn verify(node: &Path, donors: &str) -> Output {
@@ -70,11 +70,14 @@ fn append(dev: &Dev, count: &str) {
 
 /// Appends `RECORD_COUNT` records. The pause makes the nodes copy them instead of linking the journal.
 fn fill_first_segment(dev: &Dev, home: &Path) {
+    let alter = "topic alter log -c retention.bytes=10000000000 -c segment.bytes=16777216 --yes";
+    let altered = dev.run(&Vec::from_iter(alter.split(' ')));
+    assert_eq!(altered.status.code(), Some(0), "{}", stderr(&altered));
     append(dev, "4000");
     for (name, ..) in &dev.nodes {
         await_growth(&home.join(name).join("log-1/segment-00000000"), 1);
     }
-    append(dev, "68000");
+    append(dev, "17000");
 }
 
 type Corruption = fn(&Path);
@@ -173,9 +176,9 @@ fn a_trimmed_logs_missing_first_segment_is_rebuilt() {
                 .join(format!("{name}/log-1/segment-{number:08}"))
         };
         await_growth(&segment(1), 1);
-        await_growth(&segment(1), 69_800 * 1024 - size_of(&segment(0)));
+        await_growth(&segment(1), 18_800 * 1024 - size_of(&segment(0)));
     }
-    let trimmed = dev.run(&["log", "trim", "log-0", "--before", "68000"]);
+    let trimmed = dev.run(&["log", "trim", "log-0", "--before", "17000"]);
     assert_eq!(trimmed.status.code(), Some(0), "{}", stderr(&trimmed));
     dev.await_status(0);
     let await_deletion = |name: &str, number: u32| {
@@ -224,7 +227,7 @@ fn a_trimmed_logs_missing_first_segment_is_rebuilt() {
     repair_first(destroy_snapshot);
     serve_while(&dev, &node, || {});
     // Once no peer has the snapshot, the repair fails, but the node still starts.
-    let trimmed = dev.run(&["log", "trim", "log-0", "--before", "143000"]);
+    let trimmed = dev.run(&["log", "trim", "log-0", "--before", "41000"]);
     assert_eq!(trimmed.status.code(), Some(0), "{}", stderr(&trimmed));
     for (donor, ..) in dev.nodes.iter().filter(|(other, ..)| other != name) {
         await_deletion(donor, 1);
