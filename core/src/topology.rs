@@ -23,6 +23,8 @@ use crate::placement::Placement;
 pub const CATALOG: GroupId = GroupId(0);
 /// The catalog's name in messages. No user's log can have it.
 pub const CATALOG_NAME: &str = "@catalog";
+/// The log in which the Kafka listeners keep consumer groups.
+pub const KAFKA_GROUPS_LOG: &str = "__kafka_groups";
 /// Ends the name of a kept log. See [`compaction`](crate::compaction). No user's log can have it.
 pub const KEPT_SUFFIX: &str = "@kept";
 /// Replaces [`KEPT_SUFFIX`] in messages.
@@ -410,6 +412,12 @@ impl Log {
     #[must_use]
     pub fn is_kept(&self) -> bool {
         main_name(&self.name).is_some()
+    }
+
+    /// Whether its leader moves for the sake of balance. A kept log takes no appends from clients, and
+    /// Kafka's coordinator would move with its log.
+    pub(crate) fn is_balanced(&self) -> bool {
+        !self.is_kept() && self.name != KAFKA_GROUPS_LOG
     }
 }
 

@@ -110,6 +110,8 @@ pub enum Local {
     MarkLevel(Level),
     /// `()`.
     BalanceLeaders,
+    /// Whatever the node's Kafka listener answers. Release 0.1.2 refuses it.
+    Listener(serde_json::Value),
 }
 
 /// A change that the cluster has committed.

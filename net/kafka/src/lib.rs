@@ -73,10 +73,10 @@ use std::time::{Duration, Instant};
 use ringwood_core::id::{ClusterId, NodeId};
 use ringwood_core::shard::observe::INFO_LABEL;
 use ringwood_core::topology::Topology;
-use ringwood_net::Node;
 use ringwood_net::client::Client;
 use ringwood_net::node::Notifier;
 use ringwood_net::security::Security;
+use ringwood_net::{LeadershipWatch, Node};
 use tokio::sync::{mpsc, watch};
 
 #[doc(hidden)]
@@ -151,6 +151,12 @@ pub struct Counters {
     pub rewinds: AtomicU64,
     /// The connections that it has closed to wake a transactional producer.
     pub stalled_offsets: AtomicU64,
+    /// 1 while it coordinates, and how often it has begun to.
+    pub is_coordinator: AtomicU64,
+    pub takeovers: AtomicU64,
+    /// The bytes of the log of groups that it has read to be ready for a takeover, and during one.
+    pub standby_bytes: AtomicU64,
+    pub takeover_bytes: AtomicU64,
 }
 
 /// What all threads share.
@@ -161,6 +167,7 @@ struct Common {
     security: Security,
     topology: watch::Receiver<Arc<Topology>>,
     racks: watch::Receiver<BTreeMap<NodeId, String>>,
+    leadership: LeadershipWatch,
     notifier: Notifier,
     /// The causes that were logged recently, and when.
     reported: Mutex<BTreeMap<String, Instant>>,
@@ -335,6 +342,7 @@ impl ListenerBuilder {
             security: node.security(),
             topology: node.watch_topology(),
             racks: node.watch_racks(),
+            leadership: node.watch_leadership(),
             notifier: node.notifier(),
             reported: Mutex::default(),
             memory: memory::Budget::default(),

@@ -26,6 +26,8 @@ use crate::wire::request::{Metadata, TopicRef};
 use crate::wire::{Code, Error, status, text};
 use crate::{Broker, epochs};
 
+/// How long FindCoordinator waits for a new coordinator. librdkafka may not ask again for a second.
+const SUCCESSOR_WAIT: Duration = Duration::from_millis(500);
 const NO_BROKER: BrokerId = BrokerId(-1);
 const ELECTION_WAIT: Duration = Duration::from_millis(150);
 
@@ -202,7 +204,6 @@ impl Broker {
         kind: i8,
         keys: Vec<String>,
     ) -> FindCoordinatorResponse {
-        let view = self.view().await;
         let is_served = match kind {
             0 => Ok(()),
             1 => self.check_transactions_enabled(peer),
@@ -211,7 +212,12 @@ impl Broker {
                 "only groups and transactions have a coordinator",
             )),
         };
-        let found = (view.coordinator).and_then(|node| view.brokers.get_key_value(&node));
+        let (mut view, start) = (self.view().await, Instant::now());
+        while is_served.is_ok() && view.coordinator().is_none() && start.elapsed() < SUCCESSOR_WAIT
+        {
+            view = self.view().await;
+        }
+        let found = view.coordinator();
         let found = is_served.and(found.ok_or(Code::CoordinatorNotAvailable.into()));
         let mut it = Coordinator::default().with_node_id(NO_BROKER).with_port(-1);
         (it.error_code, it.error_message) = status(&found);
@@ -233,6 +239,10 @@ impl Broker {
 }
 
 impl View {
+    fn coordinator(&self) -> Option<(&NodeId, &(String, u16))> {
+        self.brokers.get_key_value(&self.coordinator?)
+    }
+
     /// Any listener can administer the cluster.
     fn controller(&self) -> BrokerId {
         self.brokers

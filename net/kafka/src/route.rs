@@ -3,6 +3,7 @@
 use std::net::{IpAddr, TcpStream};
 
 use kafka_protocol::messages::ApiKey;
+use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::Broker;
@@ -14,6 +15,8 @@ use crate::wire::request::{Header, Query};
 pub(crate) enum Job {
     Connection(TcpStream, IpAddr, OwnedSemaphorePermit),
     Query(Box<Forwarded>),
+    /// A request for the coordinator that has not come through the Kafka port.
+    Call(Value, oneshot::Sender<Value>),
 }
 
 /// A request that another thread has received.

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use ringwood_net::client::ClientBuilder;
 use ringwood_net::{LeadershipWatch, Node};
-use tokio::sync::{Semaphore, mpsc, watch};
+use serde_json::Value;
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet, LocalSet, yield_now};
 use tokio::time::{sleep, timeout};
 
@@ -23,6 +24,8 @@ use crate::{Broker, CONNECTION_COUNT_MAX, Common, RETRY_PAUSE, THREAD_NAME, conn
 const PENDING_COUNT_MAX: usize = 512;
 /// How long a stop waits to hand over the coordination of groups.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
+
+type Calls = mpsc::UnboundedReceiver<(Value, oneshot::Sender<Value>)>;
 
 /// Dropping it stops the threads.
 #[derive(Debug)]
@@ -52,6 +55,7 @@ impl Threads {
                 client: client.clone(),
                 queues: queues.clone(),
                 inbox,
+                calls: socket.is_some().then(|| node.listener_calls()),
                 leadership: node.watch_leadership(),
                 stopped: threads.stop.subscribe(),
             };
@@ -85,6 +89,8 @@ struct Thread {
     /// Those of all threads, in order.
     queues: Vec<mpsc::UnboundedSender<Job>>,
     inbox: mpsc::UnboundedReceiver<Job>,
+    /// Only the first thread gets these.
+    calls: Option<Calls>,
     leadership: LeadershipWatch,
     stopped: watch::Receiver<()>,
 }
@@ -116,8 +122,14 @@ impl Thread {
         let first = socket.is_none().then(|| self.queues[0].clone());
         let broker = Rc::new(Broker::new(self.common, client.clone(), first));
         let lead = async {
-            let socket = socket?;
+            let (socket, mut calls) = socket.zip(self.calls)?;
+            let pass_calls = async {
+                while let Some((call, reply)) = calls.recv().await {
+                    let _ = self.queues[0].send(Job::Call(call, reply));
+                }
+            };
             tokio::join!(
+                pass_calls,
                 accept(socket, &self.queues),
                 broker.register(),
                 broker.coordinate()
@@ -180,6 +192,9 @@ async fn run_jobs(
                 pending.push_back((task, is_pending));
                 yield_now().await;
             }
+            Job::Call(call, reply) => drop(tasks.spawn_local(async move {
+                let _ = reply.send(broker.answer_call(call).await);
+            })),
             Job::Query(mut it) => drop(tasks.spawn_local(async move {
                 tokio::select! {
                     biased;

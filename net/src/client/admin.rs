@@ -254,6 +254,19 @@ impl Client {
         Some((replicas, calls.call_local(address, Local::Disk).await?))
     }
 
+    /// Passes a request to a node's Kafka listener. This needs an administrator's or a node's rights.
+    #[doc(hidden)]
+    pub async fn call_listener(
+        &self,
+        node: NodeId,
+        request: serde_json::Value,
+    ) -> Result<serde_json::Value, CatalogError> {
+        let (calls, cluster) = (&self.shared().calls, self.shared().cluster());
+        let found = cluster.nodes.iter().find(|it| it.id == node);
+        let found = found.ok_or_else(|| CatalogError::Unreachable("unknown node".into()))?;
+        calls.call_listener((node, &found.address), request).await
+    }
+
     /// Tells all nodes to even out the logs that they lead, including those transferred by hand.
     pub async fn balance_leaders(&self) -> Result<(), CatalogError> {
         self.query(Request::BalanceLeaders).await

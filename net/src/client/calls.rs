@@ -10,9 +10,10 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::caller::{Caller, Failure, Fault, Next};
 use ringwood_core::catalog::{Change, Check, Refusal};
-use ringwood_core::id::ClusterId;
+use ringwood_core::id::{ClusterId, NodeId};
 use ringwood_core::lease::Command;
 use serde::de::IgnoredAny;
+use serde_json::Value;
 use thiserror::Error;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
@@ -191,6 +192,25 @@ impl Calls {
                 .await
         };
         timeout(self.timeout, ask).await.ok()?.ok()?.ok()
+    }
+
+    /// Sends a request to a node's Kafka listener, once. It may wait there, like a long poll.
+    pub(super) async fn call_listener(
+        &self,
+        (node, address): (NodeId, &str),
+        request: Value,
+    ) -> Result<Value, CatalogError> {
+        let channel = match timeout(CONNECT_TIMEOUT, self.channel(address, true)).await {
+            Ok(Ok(channel)) if channel.node == node => channel,
+            _ => return Err(CatalogError::Unreachable(address.into())),
+        };
+        let request = Request::Local(Local::Listener(request));
+        match timeout(self.timeout, channel.call(&request)).await {
+            Ok(Ok(Ok(answer))) => Ok(answer),
+            Ok(Ok(Err(CallError::Refused(refusal)))) => Err(refusal.into()),
+            Ok(Ok(Err(CallError::Unavailable(reason)))) => Err(CatalogError::Unavailable(reason)),
+            _ => Err(CatalogError::Unknown),
+        }
     }
 
     /// Returns whether a write got as far as being sent, and the result.

@@ -49,6 +49,7 @@ replies! {
     u64,
     Option<u64>,
     IgnoredAny,
+    serde_json::Value,
     BTreeMap<String, u64>,
     Accepted,
     Catalog,

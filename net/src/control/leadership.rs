@@ -89,6 +89,24 @@ impl Leaderships {
 }
 
 impl LeadershipWatch {
+    /// Whether the node leads a log now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leads(&self, log: &str) -> bool {
+        self.current.borrow().values().any(|(name, _)| name == log)
+    }
+
+    /// Waits until [`leads`](Self::leads) has this result.
+    #[doc(hidden)]
+    pub async fn until_leads(&self, log: &str, leads: bool) {
+        let mut changes = self.current.clone();
+        while self.leads(log) != leads {
+            if changes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
     /// Waits for changes since the previous call; losses come first. The first call reports all logs
     /// that the node leads. Returns `None` once the node has stopped and every loss is reported.
     /// Cancel safe, and works on any executor.

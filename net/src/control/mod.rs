@@ -31,7 +31,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -40,6 +40,7 @@ use ringwood_core::catalog::{Catalog, FollowError, Follower, Outcome, Refusal};
 use ringwood_core::id::{GroupId, NodeId, ShardId};
 use ringwood_core::lease::BACKUP_LEASE;
 use ringwood_core::topology::{CATALOG, Report, Settled, Topology};
+use serde_json::Value;
 use tokio::sync::{Notify, OnceCell, mpsc, oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::Instant;
@@ -73,6 +74,9 @@ pub(crate) struct Setup {
     pub(crate) notices: Notices,
 }
 
+/// A request for the node's Kafka listener, and where its answer goes.
+pub(crate) type ListenerCall = (Value, oneshot::Sender<Value>);
+
 /// What the thread shares with its node.
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -80,6 +84,8 @@ pub(crate) struct Shared {
     pub(crate) published: watch::Sender<Arc<Topology>>,
     pub(crate) racks: watch::Sender<BTreeMap<NodeId, String>>,
     pub(crate) leaderships: Leaderships,
+    /// The shards bound the calls that are unanswered.
+    pub(crate) listener: Mutex<Option<mpsc::UnboundedSender<ListenerCall>>>,
     /// See [`BACKUP_LEASE`].
     is_cleaning_paused: AtomicBool,
     /// Why the thread has stopped the node.
@@ -153,6 +159,7 @@ impl ControlThread {
             published: watch::Sender::new(Arc::new(setup.addresses.apply(&catalog))),
             racks: watch::Sender::new(catalog.racks()),
             leaderships: Leaderships::default(),
+            listener: Mutex::default(),
             is_cleaning_paused: AtomicBool::new(false),
             exclusion: OnceLock::new(),
         });

@@ -11,6 +11,7 @@ use ringwood_core::frame::v2::{CALL_REPLY_SIZE_MAX, Call, CallReply, Message};
 use ringwood_core::lease::{LeaseInfo, Until};
 use ringwood_core::topology::{CATALOG, Level};
 use serde::Serialize;
+use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
@@ -19,6 +20,7 @@ use super::{Control, TIMEOUT};
 use crate::clock;
 use crate::event_loop::Caller;
 use crate::gossip::MemberState;
+use crate::threading::lock;
 
 /// How long a request for an operation's progress waits for its end.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
@@ -203,6 +205,13 @@ impl Control {
             }
             Local::MarkLevel(level) => return Ok(encode(&self.mark_level(level).await?)),
             Local::BalanceLeaders => self.setup.shards.rebalance(),
+            Local::Listener(request) => {
+                let (reply, answer) = oneshot::channel();
+                let listener = lock(&self.shared.listener).clone();
+                let sent = listener.and_then(|it| it.send((request, reply)).ok());
+                sent.ok_or_else(|| CallError::Unavailable("the node has no listener".into()))?;
+                return Ok(encode(&answer.await.map_err(|_| CallError::Unknown)?));
+            }
         }
         Ok(encode(&()))
     }

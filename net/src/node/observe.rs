@@ -9,15 +9,16 @@ use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::v2::{Members, Message, Received};
 use ringwood_core::id::NodeId;
 use ringwood_core::topology::Topology;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Node;
 use crate::config::read_topology;
-use crate::control::Shared;
+use crate::control::{ListenerCall, Shared};
 use crate::disk::disk_space;
 use crate::event_loop::ShardEvent;
 pub use crate::event_loop::{Elections, ShardObservation};
 use crate::shards::Shards;
+use crate::threading::lock;
 
 /// A handle for other threads. It does not keep the node alive.
 #[derive(Clone, Debug)]
@@ -88,6 +89,16 @@ impl Node {
     #[must_use]
     pub fn watch_racks(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
         self.control.shared.racks.subscribe()
+    }
+
+    /// The requests of [`Client::call_listener`](crate::Client::call_listener) for this node. They go to
+    /// the latest caller.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn listener_calls(&self) -> mpsc::UnboundedReceiver<ListenerCall> {
+        let (sender, calls) = mpsc::unbounded_channel();
+        *lock(&self.control.shared.listener) = Some(sender);
+        calls
     }
 }
 

@@ -67,6 +67,8 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
         Request::WatchLease { name, .. } => vec![Need::On(Right::Read, Resource::Lease, name)],
         // A joining node starts from a snapshot, which an administrator may fetch for it.
         Request::Local(Local::Snapshot) => vec![Need::Admin],
+        // The listener checks no grants for it.
+        Request::Local(Local::Listener(_)) => vec![Need::Admin],
         Request::Local(
             Local::Replicas
             | Local::Disk

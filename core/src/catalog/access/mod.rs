@@ -17,6 +17,7 @@ pub use crate::frame::greeting::DENIED_PREFIX;
 pub use crate::lease::KAFKA_LEASE_PREFIX;
 use crate::limits::LOG_NAME_SIZE_MAX;
 use crate::topology::CATALOG_NAME;
+pub use crate::topology::KAFKA_GROUPS_LOG;
 
 /// Users of a cluster. Every node keeps them in memory.
 pub const USER_COUNT_MAX: usize = 4096;
@@ -26,8 +27,6 @@ pub const GRANT_COUNT_MAX: usize = 128;
 pub const USER_NAME_SIZE_MAX: usize = 128;
 /// The user that administers a new cluster.
 pub const FIRST_ADMIN: &str = "admin";
-/// The log in which the Kafka listeners keep consumer groups.
-pub const KAFKA_GROUPS_LOG: &str = "__kafka_groups";
 /// Follows the node's name where its certificate is denied.
 #[doc(hidden)]
 pub const REMOVED: &str = "was removed from the cluster";

@@ -385,6 +385,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("obstacles"), "node"),
         (json!("elections"), "node"),
         (json!("snapshot"), ADMINS),
+        (json!({"listener": {}}), ADMINS),
         (
             json!({"compare": {"revision": 1, "address": "h:1"}}),
             "node",

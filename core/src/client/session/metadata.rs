@@ -128,8 +128,8 @@ impl Session {
         (endpoint.node).is_some_and(|node| self.nodes().iter().all(|it| it.id != node))
     }
 
-    /// The addresses of the nodes; connected ones first. Catalog requests check only the cluster's id,
-    /// so removed nodes and those with another history are left out.
+    /// The addresses of the nodes; connected ones first, and of those the preferred one. Catalog requests
+    /// check only the cluster's id, so removed nodes and those with another history are left out.
     pub(in crate::client) fn addresses(&self) -> Vec<String> {
         let mut endpoints: Vec<&Endpoint> = self
             .endpoints
@@ -137,7 +137,10 @@ impl Session {
             .filter(|endpoint| endpoint.shard.0 == 0 && !endpoint.has_other_history)
             .filter(|endpoint| !self.is_removed(endpoint))
             .collect();
-        endpoints.sort_by_key(|endpoint| (endpoint.open().is_none(), endpoint.fault.is_some()));
+        endpoints.sort_by_key(|it| {
+            let is_other = self.preferred.is_some_and(|node| it.node != Some(node));
+            (it.open().is_none(), it.fault.is_some(), is_other)
+        });
         endpoints
             .into_iter()
             .map(|endpoint| endpoint.address.clone())

@@ -77,8 +77,7 @@ pub(super) struct LogView<'a> {
     pub(super) term: Term,
     pub(super) leader: Option<NodeId>,
     pub(super) is_transferring: bool,
-    /// Kept logs take no appends from clients, and are not balanced.
-    pub(super) is_kept: bool,
+    pub(super) is_balanced: bool,
 }
 
 /// The leader balancer of one shard.
@@ -244,7 +243,7 @@ impl Balancer {
         for (at, log) in logs
             .iter()
             .enumerate()
-            .filter(|(_, log)| log.group != CATALOG && !log.is_kept && log.assigned.is_empty())
+            .filter(|(_, log)| log.group != CATALOG && log.is_balanced && log.assigned.is_empty())
         {
             sets.entry(log.voters).or_default().push(at);
         }
@@ -365,7 +364,7 @@ fn quotas(topology: &Topology, shard: ShardId) -> Quotas {
         for (_, log) in topology
             .logs
             .iter()
-            .filter(|(group, log)| **group != CATALOG && !log.is_kept() && log.shard == shard)
+            .filter(|(group, log)| **group != CATALOG && log.is_balanced() && log.shard == shard)
             .filter(|(_, log)| log.assigned.is_empty())
         {
             let willing = log.voters.iter().filter(|node| may_lead(topology, **node));

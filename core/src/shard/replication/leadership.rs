@@ -44,7 +44,7 @@ impl Replication<'_> {
             term: group.raft().term(),
             leader: group.raft().leader(),
             is_transferring: group.is_transferring(),
-            is_kept: group.log().is_kept(),
+            is_balanced: group.log().is_balanced(),
         });
         let slots = self.replicas.groups.slots();
         let can_take = |at: usize, peer| {

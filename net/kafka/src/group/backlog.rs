@@ -33,6 +33,9 @@ enum Entry {
     /// A key of `waiting`.
     Group(String),
     Record(Vec<u8>),
+    Probe,
+    /// Ends a batch that has records.
+    Cut,
 }
 
 /// They are written in the order of the fields.
@@ -85,12 +88,17 @@ impl Backlog {
         self.order.push_back(Entry::Record(record));
     }
 
-    /// Makes sure that a record is appended after this call. Its commit proves that no other
-    /// coordinator had taken over.
+    /// Makes sure that a batch is taken after this call, if only an empty one. Its success proves that no
+    /// other coordinator had taken over.
     pub(super) fn add_probe(&mut self) {
         if self.is_empty() {
-            self.add_record(record::PROBE.into());
+            self.order.push_back(Entry::Probe);
         }
+    }
+
+    /// The next change starts a batch, so that as much of it as possible is stored atomically.
+    pub(super) fn add_cut(&mut self) {
+        self.order.push_back(Entry::Cut);
     }
 
     /// The group had offsets for these partitions.
@@ -137,6 +145,13 @@ impl Backlog {
                         self.taken_count += 1;
                         batch.push(record);
                         continue;
+                    }
+                    Some(entry @ (Entry::Probe | Entry::Cut)) => {
+                        self.taken_count += 1;
+                        match entry {
+                            Entry::Cut if size > 0 => break,
+                            _ => continue,
+                        }
                     }
                     None => break,
                 },

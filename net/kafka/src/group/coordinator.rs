@@ -1,18 +1,20 @@
 //! The coordinator's loop, which applies timeouts and writes changes to the log.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ringwood_core::topology::era_of;
+use ringwood_core::topology::{Level, era_of};
+use ringwood_net::client::AppendError;
 use ringwood_net::client::admin::LogOptions;
 use ringwood_net::clock;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 use tokio::time::{timeout, timeout_at};
 
-use super::edit::await_editor;
-use super::election::COORDINATOR_TTL;
+use super::edit::EDIT_LEASE;
+use super::election::{COORDINATOR_TTL, STAND_IN_DELAY, await_lease};
 use super::quota::GROUP_STATE_MAX;
-use super::store::{self, LOG, Writer};
+use super::store::{self, LOG, Origin, Reader, Writer};
 use super::table::{Groups, Sweep};
 use super::transaction;
 use crate::Broker;
@@ -42,6 +44,8 @@ enum Role {
 
 pub(crate) struct Coordinator {
     role: watch::Sender<Role>,
+    /// When it began to take the role over.
+    began_at: Cell<Option<Instant>>,
     pub(super) groups: RefCell<Groups>,
     /// Signalled when a request waits for the loop.
     work: Notify,
@@ -71,18 +75,31 @@ impl Periodic {
 }
 
 impl Broker {
-    /// Ends at the first failure, after which the state in memory may differ from the log.
-    pub(super) async fn run_coordinator(&self, token: u64) -> Option<()> {
-        self.coordinator.role.send_replace(Role::Loading);
+    /// Ends at the first failure, after which the state in memory may differ from the log. Returns whether
+    /// a later token has fenced the log.
+    pub(super) async fn run_coordinator(&self, token: u64, reader: Option<Reader>) -> bool {
+        self.coordinator.expect_role();
+        let write = async {
+            let writer = self.load_groups(token, reader).await?;
+            Some(self.write_groups(token, writer).await)
+        };
         tokio::select! {
             biased;
-            result = self.write_groups(token) => result,
-            () = self.send_steps(token) => None,
-            () = self.serve_aborts() => None,
+            error = write => matches!(error, Some(Err(AppendError::StaleToken { .. }))),
+            () = self.send_steps(token) => false,
+            () = self.serve_aborts() => false,
         }
     }
 
-    async fn write_groups(&self, token: u64) -> Option<()> {
+    /// Drops the groups, which fails the requests that wait.
+    pub(super) fn stop_coordinating(&self) {
+        self.counters.is_coordinator.store(0, Ordering::Relaxed);
+        self.coordinator.role.send_replace(Role::Standby);
+        self.coordinator.began_at.take();
+        self.coordinator.groups.take();
+    }
+
+    async fn write_groups(&self, token: u64, mut writer: Writer) -> Result<(), AppendError> {
         let Coordinator {
             role,
             groups,
@@ -90,7 +107,6 @@ impl Broker {
             stepping,
             ..
         } = &self.coordinator;
-        let mut writer = self.load_groups(token).await?;
         let client = self.client.with_token(token);
         let [mut tick, mut sweep, mut warning, mut notice] =
             [TICK, SWEEP_INTERVAL, WARNING_INTERVAL, WARNING_INTERVAL].map(Periodic::every);
@@ -128,33 +144,61 @@ impl Broker {
                 self.report_refusal(warning.is_due(now));
             }
             let batch = writer.next_batch(&mut groups.borrow_mut());
-            durable_count = groups.borrow().backlog.taken_count();
-            store::append(&client, batch).await?;
+            let taken_count = groups.borrow().backlog.taken_count();
+            if taken_count > durable_count || !batch.is_empty() {
+                store::append(&client, token, batch).await?;
+            }
+            durable_count = taken_count;
             (groups.borrow_mut().transactions).set_position(writer.end_offset);
             let trim_offset = writer.take_trim_offset(&groups.borrow());
-            if let Some(offset) = trim_offset {
-                client.trim(LOG, offset).await.ok()?;
+            if let Some(offset) = trim_offset
+                && client.trim(LOG, offset).await.is_err()
+            {
+                return Ok(());
             }
         }
     }
 
-    async fn load_groups(&self, token: u64) -> Option<Writer> {
-        let client = &self.client;
+    /// Continues from what `reader` has read before the takeover.
+    async fn load_groups(&self, token: u64, reader: Option<Reader>) -> Option<Writer> {
+        let (client, counters) = (&self.client, &self.counters);
         if client.log_id(LOG).is_none() {
             // A cluster without groups does not get the log.
             self.coordinator.work.notified().await;
             let _ = client.create_logs([LOG], LogOptions::default()).await;
             client.refresh().await.ok()?;
+            if self.topology().level >= Level::V3 {
+                // If another node becomes its leader, that takes over before a client has settled here.
+                let _ = timeout(STAND_IN_DELAY, self.leadership.until_leads(LOG, true)).await;
+            }
+            self.coordinator.began_at.set(Some(Instant::now()));
         }
-        await_editor(client, |editor| editor.is_none()).await;
+        await_lease(client, EDIT_LEASE, |editor| editor.is_none()).await;
         client.fence(LOG, token).await.ok()?;
-        let restored_end = self.restores(LOG).last().map_or(0, |it| it.offset);
-        let (groups, writer) = store::load(client, restored_end).await.ok()?;
-        self.coordinator.groups.replace(groups);
+        let origin = self.log_origin();
+        let reader = reader.filter(|it| it.origin == origin);
+        let reader = reader.unwrap_or_else(|| Reader::new(origin));
+        let (mut groups, writer) = reader.finish(client, &counters.takeover_bytes).await.ok()?;
         // Otherwise the offsets of a new topic would look like those of a deleted one.
         client.refresh().await.ok()?;
-        (self.coordinator.groups.borrow_mut()).retire_producers(self.origin());
+        groups.retire_producers(self.origin());
+        groups.take_over(Instant::now(), COORDINATOR_TTL);
+        self.coordinator.groups.replace(groups);
+        let time = self.coordinator.began_at.get()?.elapsed();
+        self.inform(format_args!(
+            "this node coordinates groups and transactions; the takeover took {} ms",
+            time.as_millis()
+        ));
+        counters.takeovers.fetch_add(1, Ordering::Relaxed);
+        counters.is_coordinator.store(1, Ordering::Relaxed);
         Some(writer)
+    }
+
+    pub(super) fn log_origin(&self) -> Origin {
+        Origin {
+            log: self.client.log_id(LOG),
+            restored_end: self.restores(LOG).last().map_or(0, |it| it.offset),
+        }
     }
 
     /// Identifies the cluster, and the number of its recoveries.
@@ -195,6 +239,7 @@ impl Default for Coordinator {
     fn default() -> Self {
         Self {
             role: watch::Sender::default(),
+            began_at: Cell::default(),
             groups: RefCell::default(),
             work: Notify::new(),
             stepping: Notify::new(),
@@ -204,14 +249,15 @@ impl Default for Coordinator {
 }
 
 impl Coordinator {
-    /// Drops the groups, which fails the requests that wait.
-    pub(super) fn stop(&self) {
-        self.role.send_replace(Role::Standby);
-        self.groups.take();
+    /// From now on, requests wait for the groups.
+    pub(super) fn expect_role(&self) {
+        if self.role.send_replace(Role::Loading) == Role::Standby {
+            self.began_at.set(Some(Instant::now()));
+        }
     }
 
     /// Waits while the groups are loading. Returns the token under which this listener coordinates.
-    async fn await_groups(&self) -> Result<u64, Code> {
+    pub(super) async fn await_groups(&self) -> Result<u64, Code> {
         let mut roles = self.role.subscribe();
         if *roles.borrow() == Role::Loading {
             self.work.notify_one();
@@ -225,10 +271,9 @@ impl Coordinator {
         }
     }
 
-    /// Reads the groups, including changes that may not be durable yet.
+    /// Like [`Self::with`], for a request that changes nothing.
     pub(super) async fn peek<T>(&self, read: impl FnOnce(&Groups) -> T) -> Result<T, Code> {
-        self.await_groups().await?;
-        Ok(read(&self.groups.borrow()))
+        self.with(|groups| Ok(read(groups))).await
     }
 
     /// Waits until a request may hold a copy of this many bytes during [`Self::with`].
@@ -237,7 +282,8 @@ impl Coordinator {
         permit.await.expect("it is never closed")
     }
 
-    /// Reads or changes the groups, and waits until the state that it saw is durable.
+    /// Reads or changes the groups. Then waits until the state that it saw is durable, and the log has
+    /// confirmed that no other coordinator had taken over.
     pub(super) async fn with<T>(
         &self,
         access: impl FnOnce(&mut Groups) -> Result<T, Code>,
@@ -245,6 +291,7 @@ impl Coordinator {
         let own_token = self.await_groups().await?;
         self.groups.borrow_mut().time = transaction::now();
         let result = access(&mut self.groups.borrow_mut());
+        self.groups.borrow_mut().backlog.add_probe();
         let needed = self.groups.borrow().backlog.added_count();
         let mut roles = self.role.subscribe();
         loop {
@@ -299,11 +346,7 @@ impl Coordinator {
         {
             return result;
         }
-        self.with(|groups| {
-            groups.backlog.add_probe();
-            result
-        })
-        .await
+        self.with(|_| result).await
     }
 
     /// Runs a request for a transactional id to its end.

@@ -1,31 +1,34 @@
-//! Moves a group's offsets or deletes it, straight in the log of groups, so that no listener is needed.
+//! Moves a group's offsets or deletes it, for the command line.
 //!
-//! An editor is the log's only writer for a moment. It takes a lease, whose token exceeds the
-//! coordinator's, and fences the log with that before it reads. So it cannot miss a member, and a later
-//! coordinator either reads its records or has fenced them out.
+//! The coordinator makes the change. If there is none that can, the editor is the log's only writer for a
+//! moment. It takes a lease, whose token exceeds the coordinator's, and fences the log with that before it
+//! reads. So it cannot miss a member, and a later coordinator either reads its records or has fenced them out.
 //!
-//! A fenced coordinator would still answer from memory. It therefore resigns when it sees the lease, and
-//! the editor waits for that. Its successor loads the groups once the lease is free.
+//! A fenced coordinator of release 0.1.2 would still answer from memory. Coordinators therefore resign when
+//! they see the lease, and the editor waits for that. The next one loads the groups once the lease is free.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ringwood_core::id::NodeId;
 use ringwood_net::client::admin::LogOptions;
 use ringwood_net::client::lease::LeaseError;
 use ringwood_net::client::{AppendError, Batch, CatalogError, Client, FetchError};
+use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
+use super::calls::{Call, decode_answer};
 use super::election::COORDINATOR_TTL;
 use super::offsets::{Committed, Partition};
 use super::store::{self, LOG};
 use super::table::Groups;
-use crate::RETRY_PAUSE;
 use crate::names::log_name;
 use crate::survey::COORDINATOR_LEASE;
 use crate::wire::Code;
 use crate::wire::group::Caller;
+use crate::{Broker, RETRY_PAUSE};
 
-const EDIT_LEASE: &str = "kafka/edit";
+pub(super) const EDIT_LEASE: &str = "kafka/edit";
 /// Long enough for the lease of a paused coordinator or editor to expire.
 const HANDOVER_TIMEOUT: Duration = COORDINATOR_TTL.saturating_mul(3);
 /// The records that always fit in one append.
@@ -40,9 +43,17 @@ pub enum GroupEdit<'a> {
     Delete,
 }
 
+/// A [`GroupEdit`] in a call.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Edit {
+    Seek(Vec<Seek>),
+    Delete,
+}
+
 /// A new offset, which is set only if the committed one is still `old`.
 #[doc(hidden)]
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Seek {
     pub topic: String,
     pub partition: i32,
@@ -50,7 +61,7 @@ pub struct Seek {
     pub new: u64,
 }
 
-/// Why a group was not changed. Only `Append` and `Incomplete` can have had an effect.
+/// Why a group was not changed. Only `Append`, `Incomplete` and `Unconfirmed` can have had an effect.
 #[doc(hidden)]
 #[derive(Debug)]
 pub enum EditError {
@@ -69,6 +80,8 @@ pub enum EditError {
     Append(AppendError),
     /// Some of the offsets are stored.
     Incomplete(AppendError),
+    /// The coordinator has failed after it got the request.
+    Unconfirmed,
 }
 
 impl From<LeaseError> for EditError {
@@ -80,8 +93,63 @@ impl From<LeaseError> for EditError {
     }
 }
 
-/// Changes a group that has no members. The requests of all groups wait meanwhile.
+impl From<Code> for EditError {
+    fn from(code: Code) -> Self {
+        match code {
+            Code::GroupIdNotFound => Self::NotFound,
+            Code::UnstableOffsetCommit => Self::HasTransaction,
+            Code::InvalidUpdateVersion => Self::Changed,
+            Code::InvalidGroupId => Self::InvalidName,
+            Code::InvalidCommitOffsetSize => Self::NoMemory,
+            Code::RequestTimedOut | Code::UnknownServerError => Self::Unconfirmed,
+            _ => Self::HasMembers,
+        }
+    }
+}
+
+impl Broker {
+    /// [`Code::NotCoordinator`] means that nothing has changed.
+    pub(super) async fn edit_as_coordinator(&self, name: &str, edit: &Edit) -> Result<(), Code> {
+        // The caller may know a newer topic.
+        self.refresh().await;
+        let mut is_changed = false;
+        let change = self.coordinator.with(|groups| {
+            groups.backlog.add_cut();
+            apply(&self.client, groups, name, edit).inspect(|()| is_changed = true)
+        });
+        match change.await {
+            Err(_) if is_changed => Err(Code::RequestTimedOut),
+            Err(Code::CoordinatorLoadInProgress) => Err(Code::NotCoordinator),
+            result => result,
+        }
+    }
+}
+
+/// Changes a group that has no members.
 pub async fn edit_group(client: &Client, name: &str, edit: GroupEdit<'_>) -> Result<(), EditError> {
+    let edit = || match edit {
+        GroupEdit::Seek(seeks) => Edit::Seek(seeks.to_vec()),
+        GroupEdit::Delete => Edit::Delete,
+    };
+    let (call, start) = (Call::Edit(name.into(), edit()).encode(), Instant::now());
+    while start.elapsed() < COORDINATOR_TTL {
+        let leases = client.leases_with_prefix(COORDINATOR_LEASE).await?;
+        let Some(node) = leases.first().and_then(|it| it.holder.parse().ok()) else {
+            break;
+        };
+        let answer = client.call_listener(NodeId(node), call.clone()).await;
+        match answer.as_ref().map(decode_answer) {
+            Ok(Err(Code::UnsupportedVersion)) | Err(CatalogError::Refused(_)) => break,
+            Err(CatalogError::Unknown) => return Err(EditError::Unconfirmed),
+            Ok(Err(Code::NotCoordinator)) | Err(_) => sleep(RETRY_PAUSE).await,
+            Ok(result) => return Ok(result?),
+        }
+    }
+    edit_log(client, name, &edit()).await
+}
+
+/// The requests of all groups wait meanwhile.
+async fn edit_log(client: &Client, name: &str, edit: &Edit) -> Result<(), EditError> {
     if client.log_id(LOG).is_none() {
         // A coordinator may create it at the same time.
         let created = client.create_logs([LOG], LogOptions::default()).await;
@@ -117,12 +185,7 @@ pub async fn edit_group(client: &Client, name: &str, edit: GroupEdit<'_>) -> Res
     result
 }
 
-async fn write(
-    client: &Client,
-    token: u64,
-    name: &str,
-    edit: GroupEdit<'_>,
-) -> Result<(), EditError> {
+async fn write(client: &Client, token: u64, name: &str, edit: &Edit) -> Result<(), EditError> {
     client
         .fence(LOG, token)
         .await
@@ -131,7 +194,7 @@ async fn write(
             AppendError::Unknown(_) => EditError::Read(FetchError::TimedOut),
             error => EditError::Append(error),
         })?;
-    let (mut groups, _) = store::load(client, 0).await.map_err(EditError::Read)?;
+    let mut groups = store::load(client).await.map_err(EditError::Read)?;
     apply(client, &mut groups, name, edit)?;
     let mut records = Vec::new();
     while !groups.backlog.is_empty() {
@@ -148,30 +211,25 @@ async fn write(
 }
 
 /// Applies the rules of the coordinator, and queues the records.
-fn apply(
-    client: &Client,
-    groups: &mut Groups,
-    name: &str,
-    edit: GroupEdit<'_>,
-) -> Result<(), EditError> {
+fn apply(client: &Client, groups: &mut Groups, name: &str, edit: &Edit) -> Result<(), Code> {
     let group = groups.by_name.get(name);
     if group.is_some_and(|it| !it.membership.members.is_empty()) {
-        return Err(EditError::HasMembers);
+        return Err(Code::NonEmptyGroup);
     }
     if groups.transactions.pending_offsets().any(|it| it.0 == name) {
-        return Err(EditError::HasTransaction);
+        return Err(Code::UnstableOffsetCommit);
     }
-    let result = match edit {
-        GroupEdit::Delete => groups.delete(name, Instant::now()),
-        GroupEdit::Seek(seeks) => {
+    match edit {
+        Edit::Delete => groups.delete(name, Instant::now()),
+        Edit::Seek(seeks) => {
             let mut commits = BTreeMap::new();
             for seek in seeks {
                 let log = client.log_id(&log_name(&seek.topic, seek.partition));
-                let log = log.ok_or(EditError::Changed)?;
+                let log = log.ok_or(Code::InvalidUpdateVersion)?;
                 let partition = Partition::new(&seek.topic, seek.partition);
                 let old = group.and_then(|it| it.offsets.all().get(&partition));
                 if old.and_then(|it| it.offset_in(Some(log))) != seek.old {
-                    return Err(EditError::Changed);
+                    return Err(Code::InvalidUpdateVersion);
                 }
                 let committed = Committed {
                     log,
@@ -192,24 +250,6 @@ fn apply(
             let owner = group.and_then(|it| it.owner.clone());
             groups.time = super::transaction::now();
             groups.commit(&owner, &caller, commits, Instant::now())
-        }
-    };
-    result.map_err(|code| match code {
-        Code::GroupIdNotFound => EditError::NotFound,
-        Code::InvalidGroupId => EditError::InvalidName,
-        Code::InvalidCommitOffsetSize => EditError::NoMemory,
-        _ => EditError::HasMembers,
-    })
-}
-
-/// Waits until the token of the editor, if there is one, meets a condition.
-pub(super) async fn await_editor(client: &Client, condition: impl Fn(Option<u64>) -> bool) {
-    let mut editors = client.observe(EDIT_LEASE);
-    loop {
-        match editors.next().await {
-            Ok(lease) if condition(lease.as_ref().map(|it| it.token)) => return,
-            Ok(_) => {}
-            Err(_) => sleep(RETRY_PAUSE).await,
         }
     }
 }

@@ -1,31 +1,27 @@
-//! Decides which listener coordinates the groups.
+//! Decides which listener coordinates: that of the node which leads the log of groups.
+//!
+//! The role is a lease, whose token fences the log and the partitions. The leader's listener ends the
+//! lease of any other holder, so two coordinators can be alive at once. Only the later one can answer.
+//! If the log does not exist, or its leader has no listener, another listener stands in.
 
 use std::time::Duration;
 
-use ringwood_net::client::lease::Lease;
-use tokio::time::sleep;
+use ringwood_core::topology::Level;
+use ringwood_net::client::Client;
+use ringwood_net::client::lease::{Lease, Owner};
+use tokio::time::{sleep, timeout};
 
-use super::edit::await_editor;
-use super::store::LOG;
+use super::edit::EDIT_LEASE;
+use super::store::{LOG, Reader};
 use crate::survey::COORDINATOR_LEASE;
 use crate::{Broker, RETRY_PAUSE};
 
 /// Below the default session timeout of all common clients.
 pub(super) const COORDINATOR_TTL: Duration = Duration::from_secs(5);
-/// How often a listener checks whether its node is drained or removed.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How often it also asks its client, which copies the names of all logs.
+/// How long a free lease is left to the log's leader. A drained node waits twice as long.
+pub(super) const STAND_IN_DELAY: Duration = Duration::from_secs(1);
+/// How often a listener asks its client whether its node is removed. That copies the names of all logs.
 const LIST_INTERVAL: Duration = Duration::from_secs(5);
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Standing {
-    /// It waits in line for the lease.
-    Candidate,
-    /// It is drained or leaving. It takes the lease only if that is free, and keeps it only while no
-    /// candidate waits.
-    Fallback,
-    Removed,
-}
 
 impl Broker {
     pub(crate) async fn coordinate(&self) {
@@ -35,7 +31,7 @@ impl Broker {
                 () = self.await_unlisted() => {}
                 () = self.compete() => {}
             }
-            self.coordinator.stop();
+            self.stop_coordinating();
             sleep(LIST_INTERVAL).await;
         }
     }
@@ -48,68 +44,151 @@ impl Broker {
     }
 
     async fn compete(&self) {
+        let stops =
+            |cause: &str| format!("this node stops coordinating groups and transactions: {cause}");
         loop {
-            if let Some(lease) = self.win_lease().await {
-                let stops = |cause: &str| {
-                    format!("this node stops coordinating groups and transactions: {cause}")
-                };
-                let is_edited = |editor| editor > Some(lease.token());
-                tokio::select! {
-                    biased;
-                    () = lease.lost() => self.log(stops("its lease was not renewed in time")),
-                    () = self.await_reason_to_resign() => self.inform(stops("it is drained or removed")),
-                    () = await_editor(&self.client, is_edited) => {
-                        self.inform(stops("an administrator changes a group"));
-                    }
-                    _ = self.run_coordinator(lease.token()) => {
-                        self.log(stops(&format!("it cannot read or write {LOG}")));
-                    }
+            let mut reader = None;
+            let lease = tokio::select! {
+                biased;
+                lease = self.win_lease() => lease,
+                never = self.follow_groups(&mut reader) => match never {},
+            };
+            let (client, token) = (&self.client, Some(lease.token()));
+            tokio::select! {
+                biased;
+                () = await_lease(client, COORDINATOR_LEASE, |it| it > token) => {
+                    self.inform(stops("another node has taken over"));
                 }
-                self.coordinator.stop();
+                () = lease.lost() => self.log(stops("its lease was not renewed in time")),
+                () = self.await_drain() => self.inform(stops("it is drained or removed")),
+                () = await_lease(client, EDIT_LEASE, |it| it > token) => {
+                    self.inform(stops("an administrator changes a group"));
+                }
+                is_fenced = self.run_coordinator(lease.token(), reader) => match is_fenced {
+                    true => self.inform(stops("another node has taken over")),
+                    false => self.log(stops(&format!("it cannot read or write {LOG}"))),
+                },
             }
+            self.stop_coordinating();
+            drop(lease);
             sleep(RETRY_PAUSE).await;
         }
     }
 
-    fn standing(&self) -> Standing {
-        match self.topology().nodes.get(&self.node) {
-            None => Standing::Removed,
-            Some(node) if node.avoids_leading => Standing::Fallback,
-            Some(_) => Standing::Candidate,
+    async fn win_lease(&self) -> Lease {
+        loop {
+            let leads = self.leadership.leads(LOG);
+            let attempt = async {
+                let won = match leads {
+                    true => self.take_over().await,
+                    false => self.stand_in().await,
+                };
+                if won.is_none() {
+                    self.stop_coordinating();
+                    sleep(RETRY_PAUSE).await;
+                }
+                won
+            };
+            tokio::select! {
+                biased;
+                () = self.leadership.until_leads(LOG, !leads) => self.stop_coordinating(),
+                won = attempt => if let Some(lease) = won {
+                    return lease;
+                },
+            }
         }
     }
 
-    async fn win_lease(&self) -> Option<Lease> {
-        let (client, holder) = (&self.client, &self.node.to_string());
-        if self.standing() == Standing::Candidate {
-            return tokio::select! {
-                won = client.campaign(COORDINATOR_LEASE, holder, COORDINATOR_TTL) => won.ok(),
-                () = self.await_end_of_candidacy() => None,
-            };
+    async fn take_over(&self) -> Option<Lease> {
+        let mut holders = self.client.observe(COORDINATOR_LEASE);
+        // A leader that has been replaced learns of it through this read, which needs a quorum.
+        self.client.end_offset(LOG).await.ok()?;
+        let mut holder = holders.next().await.ok()?;
+        // Release 0.1.2 relies on its lease when it answers from memory.
+        while let Some(old) = &holder
+            && old.holder != self.node.to_string()
+            && self.topology().level < Level::V3
+        {
+            if let Ok(next) = timeout(STAND_IN_DELAY, holders.next()).await {
+                holder = next.ok()?;
+            }
         }
-        sleep(CHECK_INTERVAL).await;
-        if self.standing() != Standing::Fallback {
-            return None;
+        self.coordinator.expect_role();
+        if let Some(old) = holder {
+            let release = (self.client).release_lease(COORDINATOR_LEASE, Owner::Token(old.token));
+            let _ = release.await;
         }
-        let acquired = client.acquire_lease(COORDINATOR_LEASE, holder, COORDINATOR_TTL);
+        self.acquire().await
+    }
+
+    async fn stand_in(&self) -> Option<Lease> {
+        self.topology().nodes.get(&self.node)?;
+        let mut holders = self.client.observe(COORDINATOR_LEASE);
+        while holders.next().await.ok()?.is_some() {}
+        let delay = match self.topology().nodes.get(&self.node)?.avoids_leading {
+            true => 2 * STAND_IN_DELAY,
+            false if self.client.log_id(LOG).is_some() => STAND_IN_DELAY,
+            false => return self.acquire().await,
+        };
+        timeout(delay, holders.next()).await.err()?;
+        self.acquire().await
+    }
+
+    async fn acquire(&self) -> Option<Lease> {
+        let holder = self.node.to_string();
+        let acquired = (self.client).acquire_lease(COORDINATOR_LEASE, &holder, COORDINATOR_TTL);
         acquired.await.ok()
     }
 
-    async fn await_end_of_candidacy(&self) {
-        while self.standing() == Standing::Candidate {
-            sleep(CHECK_INTERVAL).await;
+    /// Ends once the node has become drained or removed, and has handed over the log.
+    async fn await_drain(&self) {
+        let mut topology = self.topology.clone();
+        let mut was_willing = false;
+        loop {
+            let node = self.topology().nodes.get(&self.node).cloned();
+            match node.map(|it| it.avoids_leading) {
+                Some(false) => was_willing = true,
+                Some(true) if !was_willing => {}
+                _ => return self.leadership.until_leads(LOG, false).await,
+            }
+            if topology.changed().await.is_err() {
+                return;
+            }
         }
     }
 
-    async fn await_reason_to_resign(&self) {
+    /// Keeps a copy of the groups while this node may become their log's leader.
+    async fn follow_groups(&self, reader: &mut Option<Reader>) -> std::convert::Infallible {
         loop {
-            self.await_end_of_candidacy().await;
-            let lease = self.client.observe(COORDINATOR_LEASE).next().await;
-            let has_successor = matches!(lease, Ok(Some(lease)) if lease.waiting > 0);
-            if has_successor || self.standing() == Standing::Removed {
-                return;
+            let (origin, topology) = (self.log_origin(), self.topology());
+            let log = origin.log.and_then(|it| topology.logs.get(&it));
+            let is_voter = log.is_some_and(|it| it.voters.contains(&self.node));
+            drop(topology);
+            reader.take_if(|it| !is_voter || it.origin != origin);
+            if !is_voter {
+                sleep(STAND_IN_DELAY).await;
+                continue;
             }
-            sleep(CHECK_INTERVAL).await;
+            let reader = reader.get_or_insert_with(|| Reader::new(origin));
+            reader
+                .follow(&self.client, &self.counters.standby_bytes)
+                .await;
+        }
+    }
+}
+
+/// Waits until the token of a lease, if it is held, meets a condition.
+pub(super) async fn await_lease(
+    client: &Client,
+    name: &str,
+    condition: impl Fn(Option<u64>) -> bool,
+) {
+    let mut holders = client.observe(name);
+    loop {
+        match holders.next().await {
+            Ok(lease) if condition(lease.as_ref().map(|it| it.token)) => return,
+            Ok(_) => {}
+            Err(_) => sleep(RETRY_PAUSE).await,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Consumer groups.
 //!
-//! One listener coordinates all groups: the winner of an election. It keeps their state in one log,
-//! which it fences with the election's token before reading it, so an earlier coordinator cannot
+//! One listener coordinates all groups: that of the node which leads their log. It
+//! fences the log with the token of its lease before reading it, so an earlier coordinator cannot
 //! commit an offset afterwards.
 //!
 //! | module | job |
@@ -13,9 +13,10 @@
 //! | `backlog`, `record`, `store` | the log, and its records in Kafka's format |
 //! | `transaction` | transactions, which share the coordinator, its log and its memory |
 //! | `report` | offsets and lag for the command line and metrics |
-//! | `edit` | changes that the command line makes |
+//! | `calls`, `edit` | requests from other nodes, and changes that the command line makes |
 
 mod backlog;
+pub(crate) mod calls;
 mod coordinator;
 pub(crate) mod edit;
 mod election;

@@ -30,8 +30,6 @@ use crate::wire::group::Protocol;
 pub(super) const CHUNK_COUNT: usize = 32;
 /// Starts each piece of a membership that does not fit in one record.
 const PART_PREFIX: &[u8] = b"part:";
-/// A record without an effect.
-pub(super) const PROBE: &[u8] = b"{}";
 /// Stands for a deleted offset. No partition has this log, so release 0.1.1 ignores the offset too.
 const TOMBSTONE: Committed = Committed {
     log: CATALOG,

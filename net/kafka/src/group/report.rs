@@ -42,7 +42,7 @@ pub struct PartitionOffset {
 
 /// All consumer groups, by name.
 pub async fn consumer_groups(client: &Client) -> Result<Vec<ConsumerGroup>, FetchError> {
-    let (groups, _) = match store::load(client, 0).await {
+    let groups = match store::load(client).await {
         Err(FetchError::UnknownLog) => return Ok(Vec::new()),
         loaded => loaded?,
     };

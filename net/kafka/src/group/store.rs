@@ -4,18 +4,46 @@
 //! transactional id written again, a few at a time between other changes, after which the log is
 //! trimmed. An interrupted one does no harm.
 
-use std::time::Instant;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use ringwood_core::client::Isolation;
-use ringwood_net::client::{Client, FetchError, Record, Start};
+use ringwood_core::id::GroupId;
+use ringwood_core::limits::RECORD_SIZE_MAX;
+use ringwood_core::log::block::RECORD_PREFIX_SIZE;
+use ringwood_net::client::{AppendError, Batch, Client, Cursor, FetchError, Record, Start};
+use tokio::time::sleep;
 
 use super::backlog::BATCH_SIZE;
 use super::record::{self, Replay};
 use super::table::Groups;
+use crate::RETRY_PAUSE;
 
 pub(super) const LOG: &str = ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
 /// A snapshot is due after this many bytes, or twice the size of the last one.
 const SNAPSHOT_DISTANCE_MIN: usize = 1 << 20;
+/// A successor that is up to date reads this often, and not after every commit.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(20);
+/// A page of this size is followed by more.
+const LARGE_PAGE_SIZE: usize = 64 << 10;
+
+/// Which log of groups is read. If it changes, what has been read is void.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Origin {
+    pub(super) log: Option<GroupId>,
+    /// The members in the records below this offset are those of an earlier cluster, and are dropped.
+    pub(super) restored_end: u64,
+}
+
+/// The groups as of some offset of their log.
+pub(super) struct Reader {
+    pub(super) origin: Origin,
+    replay: Replay,
+    offset: u64,
+    /// The bytes that it has read.
+    size: usize,
+    following: Option<Cursor>,
+}
 
 /// Decides what is appended next, and when the log can be trimmed.
 pub(super) struct Writer {
@@ -40,52 +68,128 @@ struct Snapshot {
     added_count: u64,
 }
 
-/// The members in the records below `restored_end` are those of an earlier cluster, and are dropped.
-pub(super) async fn load(
-    client: &Client,
-    restored_end: u64,
-) -> Result<(Groups, Writer), FetchError> {
-    let mut from = 0;
-    loop {
-        // A trim follows a snapshot, which may end after the end that was read before.
-        match replay(client, from, restored_end).await {
-            Err(FetchError::Trimmed { first_offset }) => from = first_offset,
-            result => return result,
-        }
-    }
+/// Reads the whole log.
+pub(super) async fn load(client: &Client) -> Result<Groups, FetchError> {
+    let reader = Reader::new(Origin::default());
+    Ok(reader.finish(client, &AtomicU64::new(0)).await?.0)
 }
 
-async fn replay(
-    client: &Client,
-    from: u64,
-    restored_end: u64,
-) -> Result<(Groups, Writer), FetchError> {
-    let (mut replay, mut log_size) = (Replay::new(Instant::now()), 0);
-    let opened = client.open_cursor(LOG, Start::Offset(from), Isolation::None);
-    let (mut cursor, _) = opened.await?;
-    cursor.check_grant().await?;
-    while let Some(records) = cursor.read::<Record>().await? {
+impl Reader {
+    pub(super) fn new(origin: Origin) -> Self {
+        Self {
+            origin,
+            replay: Replay::new(Instant::now()),
+            offset: 0,
+            size: 0,
+            following: None,
+        }
+    }
+
+    /// Returns the bytes of the records, and adds them to a metric.
+    fn apply(&mut self, records: &[Record], cursor: &Cursor, counter: &AtomicU64) -> usize {
         for record in records {
-            replay.apply(&record.bytes);
-            log_size += record.bytes.len();
-            if record.offset + 1 == restored_end {
-                replay.groups.drop_members(Instant::now());
+            self.replay.apply(&record.bytes);
+            if record.offset + 1 == self.origin.restored_end {
+                self.replay.groups.drop_members(Instant::now());
+            }
+        }
+        let size = records.iter().map(|it| it.bytes.len()).sum();
+        (self.offset, self.size) = (cursor.offset(), self.size + size);
+        counter.fetch_add(size as u64, Ordering::Relaxed);
+        size
+    }
+
+    /// Starts again if the log does not continue what has been read. Trimmed records may have deleted something.
+    fn recover(&mut self, error: FetchError) -> Result<(), FetchError> {
+        let offset = match error {
+            FetchError::Trimmed { first_offset } => first_offset,
+            FetchError::BeyondEnd { .. } | FetchError::Rewound { .. } if self.offset > 0 => 0,
+            error => return Err(error),
+        };
+        *self = Self::new(self.origin);
+        self.offset = offset;
+        Ok(())
+    }
+
+    /// Waits a while for further records. Cancel safe.
+    pub(super) async fn follow(&mut self, client: &Client, counter: &AtomicU64) {
+        let cursor = self.following.take();
+        let mut cursor = cursor.unwrap_or_else(|| client.cursor(LOG, self.offset, Isolation::None));
+        let result = cursor.step::<Record>().await;
+        let result = result.map(|records| self.apply(&records, &cursor, counter));
+        self.following = Some(cursor);
+        match result {
+            Ok(LARGE_PAGE_SIZE..) => tokio::task::yield_now().await,
+            Ok(_) => sleep(FOLLOW_INTERVAL).await,
+            Err(error) => {
+                if self.recover(error).is_err() {
+                    sleep(RETRY_PAUSE).await;
+                }
             }
         }
     }
-    Ok((replay.groups, Writer::new(log_size, cursor.offset())))
+
+    /// Reads up to the log's present end.
+    pub(super) async fn finish(
+        mut self,
+        client: &Client,
+        counter: &AtomicU64,
+    ) -> Result<(Groups, Writer), FetchError> {
+        // A trim follows a snapshot, which may end after the end that was read before.
+        while let Err(error) = self.read_to_end(client, counter).await {
+            self.recover(error)?;
+        }
+        Ok((self.replay.groups, Writer::new(self.size, self.offset)))
+    }
+
+    async fn read_to_end(
+        &mut self,
+        client: &Client,
+        counter: &AtomicU64,
+    ) -> Result<(), FetchError> {
+        let opened = client.open_cursor(LOG, Start::Offset(self.offset), Isolation::None);
+        let (mut cursor, _) = opened.await?;
+        if self.size == 0 {
+            cursor.check_grant().await?;
+        }
+        while let Some(records) = cursor.read::<Record>().await? {
+            self.apply(&records, &cursor, counter);
+        }
+        Ok(())
+    }
 }
 
-/// `None` unless all are committed.
-pub(super) async fn append(client: &Client, records: Vec<Vec<u8>>) -> Option<()> {
-    let mut pending = Vec::new();
-    for record in records {
-        pending.push(client.enqueue(LOG, record).await);
+/// Succeeds only if `token` still fences the log after the call has begun. The first 1 MiB of the
+/// records is stored atomically. Without records, it writes nothing.
+pub(super) async fn append(
+    client: &Client,
+    token: u64,
+    records: Vec<Vec<u8>>,
+) -> Result<(), AppendError> {
+    if records.is_empty() {
+        return match client.fence(LOG, 0).await {
+            Err(AppendError::StaleToken { current }) if current == token => Ok(()),
+            result => result.and(Err(AppendError::StaleToken { current: 0 })),
+        };
     }
-    for outcome in pending {
-        outcome.await.offset()?;
+    let (client, mut pending) = (client.with_token(token), Vec::new());
+    let mut records = records.into_iter().peekable();
+    while records.peek().is_some() {
+        let mut size = 0;
+        let fitting = std::iter::from_fn(|| {
+            records.next_if(|it| {
+                let is_first = size == 0;
+                size += RECORD_PREFIX_SIZE + it.len();
+                is_first || size <= RECORD_SIZE_MAX
+            })
+        });
+        let batch = Batch::new(fitting);
+        pending.push(client.enqueue_batch(LOG, batch).await);
     }
-    Some(())
+    for batch in pending {
+        batch.await?;
+    }
+    Ok(())
 }
 
 impl Writer {

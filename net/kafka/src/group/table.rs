@@ -35,6 +35,8 @@ pub(super) struct Group {
     /// that the retention never counts from before it was configured.
     pub(super) idle_since: Option<UnixSeconds>,
     used_at: Instant,
+    /// Until then its members may still be calling an earlier coordinator, and none expires.
+    spared_until: Instant,
     /// The last result of `membership.size()`.
     membership_size: usize,
     /// What it counts for in [`Usage`].
@@ -79,6 +81,7 @@ impl Group {
             owner: None,
             idle_since: None,
             used_at: now,
+            spared_until: now,
             membership_size: 0,
             charged: 0,
         }
@@ -401,11 +404,25 @@ impl Groups {
         Ok(())
     }
 
+    /// Restarts the timers, which began when the records were read.
+    pub(super) fn take_over(&mut self, now: Instant, grace: Duration) {
+        for group in self.by_name.values_mut() {
+            group.used_at = now;
+            if !group.is_empty() {
+                group.spared_until = now + grace;
+            }
+            if group.membership.timer.is_some() {
+                group.membership.start_timer(now);
+            }
+        }
+    }
+
     /// Applies the timeouts of members and of rebalances.
     pub(super) fn expire_members(&mut self, now: Instant) {
         let groups = self.by_name.iter_mut();
-        let due =
-            groups.filter_map(|(name, it)| it.membership.has_timeout(now).then(|| name.clone()));
+        let due = groups.filter_map(|(name, it)| {
+            (it.membership.has_timeout(now) && now >= it.spared_until).then(|| name.clone())
+        });
         for name in Vec::from_iter(due) {
             self.change_members(&name, now, |it| it.expire(now));
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ringwood_core::topology::KAFKA_GROUPS_LOG;
 use ringwood_net::client::admin::MemberState;
 use ringwood_net::client::{Client, TransferError};
 
@@ -143,7 +144,7 @@ fn check_target(survey: &Survey, name: &str, node: &str) -> Result<String, Failu
 /// The leaderships beyond a fair share, among the logs with the same shard and voters.
 fn excess(survey: &Survey) -> usize {
     let mut sets: BTreeMap<(u16, Vec<&str>), BTreeMap<&str, usize>> = BTreeMap::new();
-    for log in &survey.logs {
+    for log in survey.logs.iter().filter(|it| it.name != KAFKA_GROUPS_LOG) {
         let Some(leader) = &log.leader else { continue };
         let voters = log.replicas.iter().map(|it| it.node.as_str()).collect();
         *sets

@@ -187,7 +187,7 @@ pub(super) async fn delete(
         .await
 }
 
-/// Refuses a group with members before the coordinator is disturbed. `edit_group` checks again.
+/// Refuses a group with members before the plan is shown. `edit_group` checks again.
 fn find_idle<'a>(
     groups: &'a [ConsumerGroup],
     name: &str,
@@ -285,6 +285,11 @@ fn failure(group: &str, error: EditError) -> Failure {
             Failure::new(Exit::Unknown, format!("the change may be stored: {error}"))
                 .fix("see 'ringwood consumer describe' before you try again")
         }
+        EditError::Unconfirmed => Failure::new(
+            Exit::Unknown,
+            "the change may be stored: the coordinator has not confirmed it",
+        )
+        .fix("see 'ringwood consumer describe' before you try again"),
         EditError::Append(AppendError::StaleToken { .. }) => {
             refused("was not changed: a coordinator took over").fix("try again")
         }

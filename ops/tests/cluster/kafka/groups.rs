@@ -2,6 +2,7 @@
 
 mod client;
 mod edit;
+mod failover;
 mod monitors;
 mod restore;
 

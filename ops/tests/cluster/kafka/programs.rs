@@ -12,7 +12,7 @@ use super::oracle::start_apache_kafka;
 use crate::nodes::command;
 use crate::{Served, tempdir};
 
-/// Longer than the coordinator's lease, so that another node takes the role over.
+/// Long enough for clients to find another coordinator.
 const OUTAGE: Duration = Duration::from_secs(7);
 
 /// Runs a program to its end, and performs the actions that it asks for.

@@ -137,6 +137,7 @@ impl<'a> Operator<'a> {
                 15 if mix.recreations => self.recreate_topic(),
                 16 if mix.member_changes && is_new => self.replace_node(),
                 17 if is_new => self.reassign(),
+                18 | 19 => self.move_coordinator(),
                 _ => {}
             }
             std::thread::sleep(Duration::from_millis(self.rng.u64(100..600)));
@@ -245,6 +246,14 @@ impl<'a> Operator<'a> {
         self.run(&format!("topic alter {topic} {} --yes", settings.flags()));
         logs.iter()
             .for_each(|it| world.reference().log(it).finish_change());
+    }
+
+    /// The earlier coordinator stays alive. A fault may prevent the move.
+    fn move_coordinator(&mut self) {
+        let name = self.any_node();
+        (self.world).note(format_args!("move the coordinator to {name}"));
+        let transfer = format!("leader transfer __kafka_groups {name} --yes --timeout 1s");
+        self.cluster.fleet().succeeds(&transfer);
     }
 
     fn trim(&mut self) {

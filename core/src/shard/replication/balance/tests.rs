@@ -35,7 +35,7 @@ impl Model {
             group: log.group,
             term: Term(1),
             leader: Some(NodeId(1)),
-            is_kept: false,
+            is_balanced: true,
             is_transferring: false,
         };
         Self {

@@ -173,8 +173,7 @@ impl Broker {
         let _memory = self.coordinator.reserve(size).await;
         let read = |groups: &mut Groups| {
             let mut unstable = BTreeSet::new();
-            if needs_stable && !groups.transactions.is_empty() {
-                groups.backlog.add_probe();
+            if needs_stable {
                 let pending = groups.transactions.pending_offsets();
                 unstable.extend(pending.filter(|(name, _)| selections.contains_key(*name)));
             }

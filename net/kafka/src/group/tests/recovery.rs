@@ -195,3 +195,38 @@ fn the_log_gives_the_state_in_memory_whenever_a_coordinator_fails() {
     }
     assert!(trimmed_count > 0 && stable_count > 0);
 }
+
+#[test]
+fn a_takeover_restarts_a_rebalance_and_at_first_expires_no_member() {
+    let mut rig = Rig::with_members(&["a"]);
+    rig.join(first("b")).unwrap();
+    answer(rig.join(again("a")));
+    rig.fail_over();
+    // The successor has read the records long before.
+    rig.now += Duration::from_secs(10 * REBALANCE_SECONDS);
+    (rig.groups).take_over(rig.now, Duration::from_secs(SESSION_SECONDS + 5));
+    rig.pass(SESSION_SECONDS + 4);
+    assert_eq!(rig.members(), ["a", "b"]);
+    rig.heartbeat("a").unwrap();
+    rig.pass(1);
+    assert_eq!(rig.members(), ["a"]);
+
+    rig.join(first("b")).unwrap();
+    answer(rig.join(again("a")));
+    rig.fail_over();
+    rig.now += Duration::from_secs(10 * REBALANCE_SECONDS);
+    rig.groups.take_over(rig.now, Duration::ZERO);
+    rig.pass(1);
+    assert_eq!(rig.members(), ["a", "b"]);
+}
+
+#[test]
+fn a_change_after_a_cut_starts_a_batch() {
+    let mut rig = Rig::new();
+    rig.commit("", "t", 1, &committed(1, 0)).unwrap();
+    rig.groups.backlog.add_cut();
+    rig.group = "other".into();
+    rig.commit("", "t", 2048, &committed(1, 0)).unwrap();
+    let sizes = [(); 2].map(|()| rig.writer.next_batch(&mut rig.groups).len());
+    assert_eq!(sizes, [1, 64]);
+}

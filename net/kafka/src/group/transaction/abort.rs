@@ -102,8 +102,7 @@ impl Broker {
     async fn abort(&self, request: &str) -> Option<()> {
         let (log, producer, first_offset): Abort = serde_json::from_str(request).ok()?;
         let find = |it: &Groups| it.transactions.find(log, producer);
-        let found = self.coordinator.peek(find).await;
-        let subject = if let Some(id) = self.coordinator.confirm(found).await.ok()? {
+        let subject = if let Some(id) = self.coordinator.peek(find).await.ok()? {
             let fence = |it: &mut Groups| it.fence_producer(&id, producer, now());
             self.coordinator.transact(&id, fence).await.ok()?;
             format!("transactional id {id:?}")

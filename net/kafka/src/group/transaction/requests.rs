@@ -126,14 +126,21 @@ impl Broker {
         sender: &Sender,
         logs: &BTreeSet<GroupId>,
     ) -> Result<(), Code> {
-        let add = |it: &mut Groups| it.add_to_transaction(sender, user.connection, logs, now());
-        match self.coordinator.repeat(&sender.id, add).await {
+        let mut attempts = 0;
+        let add = |it: &mut Groups| {
+            attempts += 1;
+            it.add_to_transaction(sender, user.connection, logs, now())
+        };
+        let result = self.coordinator.repeat(&sender.id, add).await;
+        match result {
             Err(code) => self.coordinator.confirm(Err(code)).await,
             // The topic may exist again, with other logs.
             Ok(()) if logs.iter().any(|log| self.topology().is_deleted(*log)) => {
                 self.refresh().await;
                 Err(Code::UnknownTopicOrPartition)
             }
+            // It has not waited for the log or for a partition, which would have refused a former coordinator.
+            Ok(()) if attempts == 1 => self.coordinator.confirm(result).await,
             Ok(()) => Ok(()),
         }
     }

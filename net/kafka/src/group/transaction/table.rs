@@ -75,10 +75,6 @@ pub(super) struct Step {
 }
 
 impl Transactions {
-    pub(in crate::group) fn is_empty(&self) -> bool {
-        self.by_id.is_empty()
-    }
-
     /// The log is committed up to `end`. Later tickets say so, which lets a backup cut all logs at one point.
     pub(in crate::group) fn set_position(&mut self, end: u64) {
         self.ticket_count = self.ticket_count.max(Ticket::counter_at(end));

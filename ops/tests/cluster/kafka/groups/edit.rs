@@ -8,8 +8,8 @@ use super::{Brokers, NO_DELAY, await_coordinator, start};
 use crate::nodes::eventually;
 
 #[test]
-fn only_a_group_without_members_is_changed_and_others_keep_their_generation() {
-    let brokers = start(NO_DELAY);
+fn only_a_group_without_members_is_changed_and_the_others_go_on() {
+    let mut brokers = start(NO_DELAY);
     let fleet = &brokers.fleet;
     let member = |group| Member::new(brokers.connect("n1"), group, None);
     let timed = (0..6).map(|it| {
@@ -26,6 +26,8 @@ fn only_a_group_without_members_is_changed_and_others_keep_their_generation() {
     let mut busy = member("busy");
     busy.join_and_sync("all");
     busy.commit(9, "t", 2).unwrap();
+    let tokens = || fleet.column("lease list", "leases", "token");
+    let before = tokens();
 
     let plan = fleet.json("consumer seek g --to end --dry-run");
     let expected = json!([{ "topic": "t", "partition": 0, "old": "3", "new": "6" }]);
@@ -49,7 +51,7 @@ fn only_a_group_without_members_is_changed_and_others_keep_their_generation() {
     ] {
         fleet.fails(5, args, cause);
     }
-    // The coordinator checks nothing for the editor, so the editor must.
+    // The group may change after the command's own checks.
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build().unwrap().block_on(async {
         use ringwood_kafka::{EditError, GroupEdit, Seek, edit_group};
@@ -69,6 +71,15 @@ fn only_a_group_without_members_is_changed_and_others_keep_their_generation() {
     assert!(member("g").offsets().is_empty());
     assert_eq!(busy.heartbeat(), Ok(()));
     assert_eq!(busy.offsets(), ["t=2"]);
+    assert_eq!(tokens(), before, "the coordinator has kept its role");
+
+    // Without a listener, the command writes to the log.
+    brokers.fleet.running.remove("n1").unwrap().end();
+    brokers.fleet.serve("n1", "");
+    brokers.fleet.run("consumer seek g --topic t --to 5");
+    brokers.restart_all();
+    let mut tool = Member::new(brokers.connect("n1"), "g", None);
+    assert_eq!(tool.offsets(), ["t=5"]);
 }
 
 #[test]

@@ -269,6 +269,10 @@ impl World {
         let Some(batch) = &mut it.appending else {
             if !it.writer.is_idle(&it.groups) {
                 let batch = it.writer.next_batch(&mut it.groups);
+                // An empty batch only checks the token.
+                if batch.is_empty() && token != self.token {
+                    return drop(self.coordinators.remove(&token));
+                }
                 it.appending = Some(batch.into_iter().rev().collect());
             }
             return;
