@@ -122,6 +122,8 @@ struct Settings {
     initial_rebalance_delay: Duration,
     offset_retention: Option<Duration>,
     transaction_timeout_max: Duration,
+    group_memory: usize,
+    transaction_memory: usize,
 }
 
 /// A running listener. Dropping it closes its connections; drop it before its node.
@@ -157,6 +159,14 @@ pub struct Counters {
     /// The bytes of the log of groups that it has read to be ready for a takeover, and during one.
     pub standby_bytes: AtomicU64,
     pub takeover_bytes: AtomicU64,
+    /// The bytes that the coordinator uses for groups and for transactional ids, and their limits.
+    pub group_memory: AtomicU64,
+    pub group_memory_max: AtomicU64,
+    pub id_memory: AtomicU64,
+    pub id_memory_max: AtomicU64,
+    /// The transactional ids that it knows, and those that it has forgotten.
+    pub ids: AtomicU64,
+    pub forgotten_ids: AtomicU64,
 }
 
 /// What all threads share.
@@ -263,6 +273,8 @@ impl Listener {
             initial_rebalance_delay: Duration::from_secs(3),
             offset_retention: None,
             transaction_timeout_max: Duration::from_secs(15 * 60),
+            group_memory: group::GROUP_STATE_MAX,
+            transaction_memory: group::GROUP_STATE_MAX,
         };
         Ok(ListenerBuilder { socket, settings })
     }
@@ -317,6 +329,26 @@ impl ListenerBuilder {
     pub fn transaction_max_timeout(mut self, timeout: Duration) -> Self {
         self.settings.transaction_timeout_max = timeout.min(Duration::from_millis(i32::MAX as u64));
         self
+    }
+
+    /// The bytes of memory for consumer groups and their offsets. The default is 96 MiB. Give all listeners
+    /// the same value.
+    pub fn group_memory(mut self, size: usize) -> Self {
+        self.settings.group_memory = size;
+        self
+    }
+
+    /// The same for transactional ids and their open transactions. The default is 96 MiB.
+    pub fn transaction_memory(mut self, size: usize) -> Self {
+        self.settings.transaction_memory = size;
+        self
+    }
+
+    /// The most memory that the listener needs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn memory_size(&self) -> usize {
+        memory::BUDGET_SIZE + self.settings.group_memory + self.settings.transaction_memory
     }
 
     /// Starts serving, with one thread for each of the node's shards. Fails if clients could not connect to the advertised address.

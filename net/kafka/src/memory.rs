@@ -34,6 +34,9 @@ pub(crate) struct Budget {
     pub(crate) large_checks: Semaphore,
 }
 
+/// The sum of the shares below.
+pub(crate) const BUDGET_SIZE: usize = 288 * MIB;
+
 impl Default for Budget {
     fn default() -> Self {
         Self {

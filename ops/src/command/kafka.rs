@@ -9,7 +9,7 @@ use ringwood_net::Node;
 
 use crate::cli::address;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::units::{parse_age, parse_count, parse_duration};
+use crate::cli::units::{parse_age, parse_count, parse_duration, parse_size};
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Kafka")]
@@ -35,6 +35,12 @@ pub(crate) struct Flags {
     /// Longest transaction.timeout.ms that a producer may ask for; set on every node [default: 15min]
     #[arg(long, requires = "kafka", value_name = "TIME", value_parser = parse_transaction_timeout)]
     kafka_transaction_max_timeout: Option<Duration>,
+    /// Memory for consumer groups and their offsets; set on every node [default: 96MiB]
+    #[arg(long, requires = "kafka", value_name = "SIZE", value_parser = parse_memory)]
+    kafka_group_memory: Option<usize>,
+    /// Memory for transactional ids and open transactions; set on every node [default: 96MiB]
+    #[arg(long, requires = "kafka", value_name = "SIZE", value_parser = parse_memory)]
+    kafka_transaction_memory: Option<usize>,
 }
 
 fn parse_delay(text: &str) -> Result<Duration, String> {
@@ -48,6 +54,11 @@ fn parse_transaction_timeout(text: &str) -> Result<Duration, String> {
     let timeout = parse_duration(text)?;
     let fits = (1..=i32::MAX as u128).contains(&timeout.as_millis());
     fits.then_some(timeout).ok_or("expected 1ms to 24d".into())
+}
+
+fn parse_memory(text: &str) -> Result<usize, String> {
+    let size = Some(parse_size(text)?).filter(|it| (1 << 20..=1 << 40).contains(it));
+    (size.map(|it| it as usize)).ok_or("expected 1MiB to 1TiB".into())
 }
 
 pub(super) fn parse_partitions(text: &str) -> Result<u16, String> {
@@ -82,6 +93,12 @@ impl Flags {
         }
         if let Some(timeout) = self.kafka_transaction_max_timeout {
             builder = builder.transaction_max_timeout(timeout);
+        }
+        if let Some(size) = self.kafka_group_memory {
+            builder = builder.group_memory(size);
+        }
+        if let Some(size) = self.kafka_transaction_memory {
+            builder = builder.transaction_memory(size);
         }
         Ok(Some(
             self.kafka_advertise

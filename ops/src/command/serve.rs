@@ -25,9 +25,6 @@ use crate::cli::units::{parse_age, parse_duration, parse_size};
 use crate::cli::{address, logging, output, settings};
 use crate::remote::survey;
 
-/// The most memory that the Kafka listener needs.
-const KAFKA_MEMORY: usize = 384 << 20;
-
 /// The node is polled for failure, because a blocking wait would prevent stopping it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -277,7 +274,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     }
     builder = match args.read_cache {
         Some(size) => builder.read_cache(usize::try_from(size).unwrap_or(usize::MAX)),
-        None => builder.read_cache_by_memory(kafka.as_ref().map_or(0, |_| KAFKA_MEMORY)),
+        None => builder.read_cache_by_memory(kafka.as_ref().map_or(0, |it| it.memory_size())),
     };
     builder = args.tls.apply(builder, args.gossip_key_file.as_deref())?;
     if let Some(path) = args.gossip_key_file {

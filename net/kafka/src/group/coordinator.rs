@@ -13,7 +13,6 @@ use tokio::time::{timeout, timeout_at};
 
 use super::edit::EDIT_LEASE;
 use super::election::{COORDINATOR_TTL, STAND_IN_DELAY, await_lease};
-use super::quota::GROUP_STATE_MAX;
 use super::store::{self, LOG, Origin, Reader, Writer};
 use super::table::{Groups, Sweep};
 use super::transaction;
@@ -97,6 +96,7 @@ impl Broker {
         self.coordinator.role.send_replace(Role::Standby);
         self.coordinator.began_at.take();
         self.coordinator.groups.take();
+        self.publish_sizes(&Groups::default());
     }
 
     async fn write_groups(&self, token: u64, mut writer: Writer) -> Result<(), AppendError> {
@@ -108,8 +108,9 @@ impl Broker {
             ..
         } = &self.coordinator;
         let client = self.client.with_token(token);
-        let [mut tick, mut sweep, mut warning, mut notice] =
-            [TICK, SWEEP_INTERVAL, WARNING_INTERVAL, WARNING_INTERVAL].map(Periodic::every);
+        let [mut tick, mut sweep, mut notice] =
+            [TICK, SWEEP_INTERVAL, WARNING_INTERVAL].map(Periodic::every);
+        let mut warnings = [WARNING_INTERVAL; 2].map(Periodic::every);
         let mut durable_count = 0;
         (groups.borrow_mut().transactions).set_position(writer.end_offset);
         groups.borrow_mut().resume_transactions(Instant::now());
@@ -140,9 +141,7 @@ impl Broker {
             if sweep.is_due(now) {
                 self.sweep_groups(now);
             }
-            if groups.borrow().refusal.is_some() {
-                self.report_refusal(warning.is_due(now));
-            }
+            self.report_refusals(&mut warnings, now);
             let batch = writer.next_batch(&mut groups.borrow_mut());
             let taken_count = groups.borrow().backlog.taken_count();
             if taken_count > durable_count || !batch.is_empty() {
@@ -181,6 +180,8 @@ impl Broker {
         let (mut groups, writer) = reader.finish(client, &counters.takeover_bytes).await.ok()?;
         // Otherwise the offsets of a new topic would look like those of a deleted one.
         client.refresh().await.ok()?;
+        groups.usage.limit = self.settings.group_memory;
+        groups.transactions.usage.limit = self.settings.transaction_memory;
         groups.retire_producers(self.origin());
         groups.take_over(Instant::now(), COORDINATOR_TTL);
         self.coordinator.groups.replace(groups);
@@ -209,7 +210,9 @@ impl Broker {
     fn sweep_groups(&self, now: Instant) {
         let topology = self.topology();
         let mut groups = self.coordinator.groups.borrow_mut();
-        groups.sweep_transactions(transaction::now());
+        let count = groups.sweep_transactions(transaction::now());
+        (self.counters.forgotten_ids).fetch_add(count as u64, Ordering::Relaxed);
+        self.publish_sizes(&groups);
         groups.sweep(&Sweep {
             now,
             date: clock::date(),
@@ -218,20 +221,43 @@ impl Broker {
         });
     }
 
-    fn report_refusal(&self, is_due: bool) {
-        let mut groups = self.coordinator.groups.borrow_mut();
-        let Some(refusal) = groups.refusal.take().filter(|_| is_due) else {
-            return;
-        };
-        let user = refusal.owner.map(|name| format!(" for user {name}"));
-        self.log(format_args!(
-            "{} cannot grow{}: groups and transactions use {} of {} MiB of memory; \
-             delete unused groups, or set --kafka-offset-retention",
-            refusal.subject,
-            user.unwrap_or_default(),
-            groups.size() >> 20,
-            GROUP_STATE_MAX >> 20,
-        ));
+    fn publish_sizes(&self, groups: &Groups) {
+        let (counters, ids) = (&self.counters, &groups.transactions);
+        for (counter, value) in [
+            (&counters.group_memory, groups.size()),
+            (&counters.group_memory_max, self.settings.group_memory),
+            (&counters.id_memory, ids.usage.total()),
+            (&counters.id_memory_max, self.settings.transaction_memory),
+            (&counters.ids, ids.count()),
+        ] {
+            counter.store(value as u64, Ordering::Relaxed);
+        }
+    }
+
+    fn report_refusals(&self, warnings: &mut [Periodic; 2], now: Instant) {
+        let groups = &mut *self.coordinator.groups.borrow_mut();
+        let (group_fix, id_fix) = (
+            "delete unused groups, set --kafka-offset-retention, or raise --kafka-group-memory",
+            "raise --kafka-transaction-memory",
+        );
+        let ids = &mut groups.transactions;
+        let rooms = [
+            (groups.refusal.take(), &groups.usage, "groups", group_fix),
+            (ids.refusal.take(), &ids.usage, "transactional ids", id_fix),
+        ];
+        for ((refusal, usage, what, fix), warning) in rooms.into_iter().zip(warnings) {
+            let Some(refusal) = refusal.filter(|_| warning.is_due(now)) else {
+                continue;
+            };
+            let user = refusal.owner.map(|name| format!(" for user {name}"));
+            self.log(format_args!(
+                "{} cannot grow{}: {what} use {} of {} MiB of memory; {fix}",
+                refusal.subject,
+                user.unwrap_or_default(),
+                usage.total() >> 20,
+                usage.limit >> 20,
+            ));
+        }
     }
 }
 

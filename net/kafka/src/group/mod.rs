@@ -11,7 +11,7 @@
 //! | `table`, `quota` | all groups, and their memory |
 //! | `membership`, `rebalance`, `member`, `offsets` | the state of one group; no I/O and no clock |
 //! | `backlog`, `record`, `store` | the log, and its records in Kafka's format |
-//! | `transaction` | transactions, which share the coordinator, its log and its memory |
+//! | `transaction` | transactions, which share the coordinator and its log |
 //! | `report` | offsets and lag for the command line and metrics |
 //! | `calls`, `edit` | requests from other nodes, and changes that the command line makes |
 
@@ -36,4 +36,5 @@ pub(crate) mod transaction;
 
 pub(crate) use self::coordinator::Coordinator;
 pub(crate) use self::membership::SESSION_TIMEOUTS;
+pub(crate) use self::quota::GROUP_STATE_MAX;
 pub(crate) use self::record::view;

@@ -1,18 +1,29 @@
-//! Divides the memory for groups among users.
+//! Divides the memory for groups, and that for transactional ids, among users.
 
 use std::collections::BTreeMap;
 
-/// The groups' share of the listener's memory. Stored groups are loaded even if they exceed it.
-pub(super) const GROUP_STATE_MAX: usize = 96 << 20;
+/// The default for each of the two. What is stored is loaded even if it exceeds the limit.
+pub(crate) const GROUP_STATE_MAX: usize = 96 << 20;
 
 /// The user whose quota a group counts against. `None` stands for clients without a user, and for
 /// the groups that release 0.1.1 stored.
 pub(super) type Owner = Option<String>;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Usage {
+    pub(super) limit: usize,
     total: usize,
     by_owner: BTreeMap<Owner, usize>,
+}
+
+impl Default for Usage {
+    fn default() -> Self {
+        Self {
+            limit: GROUP_STATE_MAX,
+            total: 0,
+            by_owner: BTreeMap::new(),
+        }
+    }
 }
 
 impl Usage {
@@ -34,9 +45,6 @@ impl Usage {
     }
 
     /// Whether `owner` may have `growth` more bytes, after it takes over `adopted` bytes of others.
-    ///
-    /// A user gets three quarters of what the others leave, so some memory always remains for them.
-    /// New groups stop earlier, so that the existing ones can still replace their members.
     pub(super) fn allows(
         &self,
         owner: &Owner,
@@ -45,13 +53,25 @@ impl Usage {
         is_new: bool,
     ) -> bool {
         let own = self.of(owner) + adopted;
-        let mut limit = GROUP_STATE_MAX.saturating_sub(self.total - own);
+        own + growth <= self.share(owner, own, is_new)
+    }
+
+    /// Whether `owner` has used more than so many eighths of the memory in which it can create something.
+    pub(super) fn exceeds(&self, owner: &Owner, eighths: usize) -> bool {
+        let own = self.of(owner);
+        own > self.share(owner, own, true) / 8 * eighths
+    }
+
+    /// A user gets three quarters of what the others leave, so some memory always remains for them.
+    /// New groups and ids stop earlier, so that the existing ones can still grow.
+    fn share(&self, owner: &Owner, own: usize, is_new: bool) -> usize {
+        let mut limit = self.limit.saturating_sub(self.total - own);
         if owner.is_some() {
             limit -= limit / 4;
         }
         if is_new {
             limit -= limit / 8;
         }
-        own + growth <= limit
+        limit
     }
 }

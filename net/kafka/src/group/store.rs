@@ -258,10 +258,10 @@ impl Snapshot {
         }
         while size < BATCH_SIZE && !self.has_all_ids {
             let next = groups.transactions.after(self.last_id.as_deref()).next();
-            self.last_id = next.map(|(id, _)| id.clone());
-            self.has_all_ids = next.is_none();
-            if let Some((id, transaction)) = next {
-                let record = record::transaction(id, Some(transaction));
+            let next = next.map(|(id, it)| (id.to_owned(), record::transaction(id, Some(&it))));
+            let (id, record) = next.unzip();
+            (self.has_all_ids, self.last_id) = (id.is_none(), id);
+            if let Some(record) = record {
                 size += record.len();
                 groups.backlog.add_record(record);
             }

@@ -23,7 +23,7 @@ const UNUSED_LIFETIME: Duration = Duration::from_secs(600);
 /// A group that was used within this time gets no `idle_since`, which would cost a record.
 const IDLE_TIME_MIN: Duration = Duration::from_secs(60);
 /// The groups that one sweep visits.
-pub(super) const SWEEP_COUNT: usize = 256;
+const SWEEP_COUNT: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Group {
@@ -213,7 +213,7 @@ impl Groups {
     }
 
     /// Whether a user may enlarge or create a group.
-    fn has_room(&mut self, name: &str, user: &Owner, growth: usize) -> bool {
+    pub(super) fn has_room(&mut self, name: &str, user: &Owner, growth: usize) -> bool {
         let has_room = match self.by_name.get(name) {
             None => (self.usage).allows(user, 0, GROUP_OVERHEAD + name.len() + growth, true),
             Some(group) => {

@@ -276,7 +276,7 @@ fn failure(group: &str, error: EditError) -> Failure {
             .fix("stop whatever commits its offsets, and try again"),
         EditError::InvalidName => Failure::new(Exit::Usage, "the group's name is too long"),
         EditError::NoMemory => refused("cannot grow: the memory for groups is used up")
-            .fix("delete unused groups"),
+            .fix("delete unused groups, or raise --kafka-group-memory"),
         EditError::NoHandover => refused("was not changed: the coordinator did not step down")
             .fix("run this release on every node, or use a Kafka client"),
         EditError::Catalog(error) => connect::catalog_failure(error),

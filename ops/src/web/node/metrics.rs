@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use prometheus_client::collector::Collector;
@@ -260,6 +260,11 @@ impl Scrape {
             ("standby", kafka.standby_bytes.load(Ordering::Relaxed)),
             ("takeover", kafka.takeover_bytes.load(Ordering::Relaxed)),
         ])?;
+        let rooms = |groups: &AtomicU64, ids: &AtomicU64| [("groups", groups.load(Ordering::Relaxed)), ("transactions", ids.load(Ordering::Relaxed))];
+        out.gauges("kafka_coordinator_memory_bytes", "Memory that the coordinator uses.", "for", rooms(&kafka.group_memory, &kafka.id_memory))?;
+        out.gauges("kafka_coordinator_memory_limit_bytes", "Memory that the coordinator may use.", "for", rooms(&kafka.group_memory_max, &kafka.id_memory_max))?;
+        out.gauge("kafka_transactional_ids", "Transactional ids that the coordinator knows.", kafka.ids.load(Ordering::Relaxed))?;
+        out.counter("kafka_forgotten_transactional_ids", "Idle transactional ids that the coordinator has forgotten.", kafka.forgotten_ids.load(Ordering::Relaxed))?;
         let count = kafka.rewinds.load(Ordering::Relaxed);
         out.counter("kafka_rewinds", "Times that a consumer was told where a restore or recovery has cut a partition.", count)
     }

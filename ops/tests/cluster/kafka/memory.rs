@@ -11,7 +11,7 @@ use super::raw::{Raw, fetch, produce, record, records, text};
 use crate::nodes::eventually;
 use crate::pid_of;
 
-/// The budget in docs/use/kafka.md.
+/// The budget in docs/use/kafka.md, without the share for transactions.
 const BUDGET: u64 = 384 << 20;
 
 /// Makes the node abort if its data grows by more than the budget.

@@ -24,6 +24,7 @@ use super::Brokers;
 use super::raw::{Raw, fetch, produce, record, records, text};
 use crate::fleet::Fleet;
 use crate::nodes::{CURRENT, Nodes, eventually, unused_address};
+use crate::web::scrape;
 
 const PARTITIONS: [i32; 3] = [0, 1, 2];
 const LONG_TIMEOUT_MS: i32 = 900_000;
@@ -293,6 +294,35 @@ fn a_transaction_ends_without_its_deleted_partitions_and_never_reaches_their_suc
     producer.begin(&brokers, "new", 2);
     assert_eq!(producer.end(&brokers, true), Ok(()));
     brokers.assert_committed("new");
+}
+
+#[test]
+fn ids_that_fill_their_memory_leave_room_for_groups_and_an_operator_can_raise_it() {
+    let http = unused_address();
+    let limits = format!("--http {http} --kafka-group-memory 2MiB --kafka-transaction-memory");
+    let mut brokers = Brokers::start(1, &format!("{limits} 1MiB"));
+    brokers.connect("n1").create("t", 3, 1, &[]);
+    let mut producer = Producer::new(&brokers, "steady", LONG_TIMEOUT_MS);
+    let init = |number: usize| init_request(&format!("{number:01000}"), 1000);
+    let mut raw = brokers.connect("n1");
+    let count = (0..2000).position(|number| raw.call(4, &init(number)).error_code != 0);
+    let refusal = raw.call(4, &init(2000)).error_code;
+    assert_eq!((count, refusal), (Some(813), Code::PolicyViolation.code()));
+    eventually("the metrics show it", || {
+        let metrics = scrape(&http);
+        let memory = |what| metrics[&format!("kafka_coordinator_memory_{what}")];
+        metrics["kafka_transactional_ids"] == 814.0
+            && memory("bytes{for=\"transactions\"}") > 900_000.0
+            && memory("bytes{for=\"groups\"}") == 0.0
+            && memory("limit_bytes{for=\"groups\"}") == 2_097_152.0
+    });
+    producer.begin(&brokers, "steady", 7);
+    producer.end(&brokers, true).unwrap();
+    assert_eq!(brokers.stable_offset(), 7);
+
+    brokers.serve_args = format!("{limits} 2MiB");
+    brokers.restart_all();
+    assert!(brokers.ask(4, &init(2000), |it| it.error_code).is_ok());
 }
 
 #[test]

@@ -46,7 +46,7 @@ impl Broker {
         filter: &Filter,
     ) -> ListTransactionsResponse {
         let now = now();
-        let list = |(id, it): (&String, &Transaction)| {
+        let list = |id: &str, it: &Transaction| {
             let (state, age) = (format!("{:?}", it.state), now - it.started_at.unwrap_or(0));
             let is_listed = (filter.states.is_empty() || filter.states.contains(&state))
                 && (filter.producers.is_empty() || filter.producers.contains(&it.producer.id))
@@ -59,7 +59,10 @@ impl Broker {
                     .with_transaction_state(state.into())
             })
         };
-        let list_all = |it: &Groups| it.transactions.by_id.iter().filter_map(list).collect();
+        let list_all = |it: &Groups| {
+            let all = it.transactions.after(None);
+            all.filter_map(|(id, it)| list(id, &it)).collect()
+        };
         let listed = match self.coordinator.peek(list_all).await {
             // Clients ask every broker for the ids that it coordinates.
             Err(Code::NotCoordinator) => Ok(Vec::new()),
@@ -80,8 +83,8 @@ impl Broker {
         let describe = |groups: Result<&Groups, Code>, id: &str| {
             user.check_transactional_id(Right::Read, id)?;
             check_id(id)?;
-            let found = groups?.transactions.by_id.get(id);
-            Ok(self.described(user, found.ok_or(Code::TransactionalIdNotFound)?))
+            let found = groups?.transactions.get(id);
+            Ok(self.described(user, &*found.ok_or(Code::TransactionalIdNotFound)?))
         };
         let describe_all = |groups: Result<&Groups, Code>| {
             let all = ids.iter().map(|id| {

@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | `state` | one transactional id, and what each request does to it |
 //! | `table` | all ids: their records, memory, steps and timeouts; no I/O and no clock |
+//! | `finished` | the ids without an unfinished transaction, packed |
 //! | `steps` | sends the steps to the partitions |
 //! | `requests`, `admin` | grants and responses |
 //! | `abort` | an operator's abort |
@@ -16,6 +17,7 @@
 mod abort;
 mod admin;
 pub(crate) mod decided;
+mod finished;
 mod requests;
 mod state;
 mod steps;

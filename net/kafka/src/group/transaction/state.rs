@@ -10,6 +10,7 @@ use ringwood_net::client::TransactionStep;
 use serde::{Deserialize, Serialize};
 
 use super::Millis;
+use super::finished::ID_OVERHEAD;
 use crate::group::offsets::{self, Committed, Partition};
 use crate::group::quota::Owner;
 use crate::group::table::GROUP_OVERHEAD;
@@ -18,10 +19,8 @@ use crate::wire::transaction::Producer;
 
 /// A producer gets a new id in place of a higher epoch, as in Kafka.
 pub(super) const EPOCH_MAX: i16 = i16::MAX - 1;
-/// The memory of an idle id, without its name.
-const ID_OVERHEAD: usize = 512;
 /// The memory of a transaction's progress, and of each partition with its step.
-const PROGRESS_OVERHEAD: usize = 1024;
+const PROGRESS_OVERHEAD: usize = 1408;
 const LOG_OVERHEAD: usize = 1024;
 
 /// The names are Kafka's. They appear in responses and in the log.
@@ -51,13 +50,16 @@ pub(in crate::group) struct Transaction {
     pub(super) offsets: BTreeMap<String, Vec<(Partition, Committed)>>,
     /// The coordinator has aborted it, and the producer needs a new epoch.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_fenced: bool,
+    pub(super) is_fenced: bool,
+    /// It has had a second transaction or producer, so it is likely to be used again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_reused: bool,
     /// The producer that asked for this epoch, and may have missed the reply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    previous: Option<Producer>,
+    pub(super) previous: Option<Producer>,
     /// The latest replaced producer whose last transaction committed. It may have missed the reply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    committed: Option<Producer>,
+    pub(super) committed: Option<Producer>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) owner: Owner,
     /// See [`Init::origin`].
@@ -96,6 +98,7 @@ impl Transaction {
             logs: BTreeSet::new(),
             offsets: BTreeMap::new(),
             is_fenced: false,
+            is_reused: false,
             previous: init.expected,
             committed: None,
             owner: init.owner.clone(),
@@ -111,7 +114,8 @@ impl Transaction {
             let sizes = commits.iter().map(|(key, it)| offsets::size(key, it));
             GROUP_OVERHEAD + name.len() + sizes.sum::<usize>()
         });
-        ID_OVERHEAD + id.len() + progress + self.logs.len() * LOG_OVERHEAD + groups.sum::<usize>()
+        let names = id.len() + self.owner.as_ref().map_or(0, String::len);
+        ID_OVERHEAD + names + progress + self.logs.len() * LOG_OVERHEAD + groups.sum::<usize>()
     }
 
     /// What its logs have to be told. `None` if no transaction is unfinished.
@@ -153,6 +157,7 @@ impl Transaction {
             self.producer = old.producer;
             self.producer.epoch += 1;
         }
+        self.is_reused = true;
         self.committed = match old.state {
             State::CompleteCommit => Some(old.producer),
             _ => old.committed,
@@ -172,6 +177,7 @@ impl Transaction {
             return Err(Code::ConcurrentTransactions);
         }
         if self.state != State::Ongoing {
+            self.is_reused |= self.state != State::Empty;
             (self.state, self.started_at) = (State::Ongoing, Some(now));
         }
         self.logs.extend(logs);

@@ -5,6 +5,7 @@
 //! the partitions, fails with [`Code::ConcurrentTransactions`], and is repeated after
 //! [`Transactions::watch`]. Any other result may be reported only once the backlog is durable.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::time::Instant;
@@ -15,11 +16,12 @@ use ringwood_net::client::{Ticket, TransactionStep};
 use tokio::sync::watch;
 
 use super::Millis;
+use super::finished::Finished;
 use super::state::{Init, State, Transaction};
-use crate::group::offsets::{Committed, Partition};
-use crate::group::quota::GROUP_STATE_MAX;
+use crate::group::offsets::{Committed, Offsets, Partition};
+use crate::group::quota::Usage;
 use crate::group::record;
-use crate::group::table::{Groups, NAME_SIZE_MAX, Refusal, SWEEP_COUNT};
+use crate::group::table::{Groups, NAME_SIZE_MAX, Refusal};
 use crate::wire::Code;
 use crate::wire::group::Caller;
 use crate::wire::transaction::{Producer, Sender};
@@ -29,6 +31,8 @@ const HOUR: Millis = 3_600_000;
 pub(super) const IDLE_LIFETIME: Millis = 7 * 24 * HOUR;
 /// Applies while memory is short, because some programs use a new id for each transaction.
 pub(super) const IDLE_LIFETIME_MIN: Millis = HOUR;
+/// The ids that one sweep visits.
+const SWEEP_COUNT: usize = 8192;
 /// Leaves room for the fields that a decision adds.
 const GROWN_RECORD_SIZE_MAX: usize = RECORD_SIZE_MAX - 1024;
 /// What [`Groups::update`] fails with if a transaction cannot grow.
@@ -39,7 +43,14 @@ pub(super) const LATE: Code = Code::NetworkException;
 
 #[derive(Debug, Default)]
 pub(in crate::group) struct Transactions {
-    pub(super) by_id: BTreeMap<String, Transaction>,
+    /// Each id is in one of these two.
+    unfinished: BTreeMap<String, Transaction>,
+    finished: Finished,
+    /// The origins that any id has had, which saves a takeover from visiting all of them.
+    origins: BTreeSet<u32>,
+    pub(in crate::group) usage: Usage,
+    /// The last request that was refused for lack of memory.
+    pub(in crate::group) refusal: Option<Refusal>,
     /// The ids with an unfinished transaction, or with a change that is not durable.
     active: BTreeMap<String, Progress>,
     /// The latter, each with the count at which the backlog has taken its change.
@@ -80,13 +91,38 @@ impl Transactions {
         self.ticket_count = self.ticket_count.max(Ticket::counter_at(end));
     }
 
-    /// The ids that follow `id`, or all of them.
+    pub(in crate::group) fn count(&self) -> usize {
+        self.unfinished.len() + self.finished.len()
+    }
+
+    pub(super) fn get(&self, id: &str) -> Option<Cow<'_, Transaction>> {
+        let unfinished = self.unfinished.get(id).map(Cow::Borrowed);
+        unfinished.or_else(|| self.finished.get(id).map(Cow::Owned))
+    }
+
+    fn put(&mut self, id: &str, transaction: Transaction) {
+        match transaction.step() {
+            Some(_) => drop(self.unfinished.insert(id.into(), transaction)),
+            None => self.finished.insert(id, &transaction),
+        }
+    }
+
+    /// The ids that follow `id`, or all of them, in order.
     pub(in crate::group) fn after(
         &self,
         id: Option<&str>,
-    ) -> impl Iterator<Item = (&String, &Transaction)> {
+    ) -> impl Iterator<Item = (&str, Cow<'_, Transaction>)> {
         let start = id.map_or(Bound::Unbounded, Bound::Excluded);
-        self.by_id.range::<str, _>((start, Bound::Unbounded))
+        let unfinished = self.unfinished.range::<str, _>((start, Bound::Unbounded));
+        let (mut unfinished, mut finished) =
+            (unfinished.peekable(), self.finished.after(id).peekable());
+        std::iter::from_fn(move || {
+            let other = finished.peek().map(|it| it.0);
+            match unfinished.next_if(|it| other.is_none_or(|other| it.0.as_str() < other)) {
+                Some((id, it)) => Some((id.as_str(), Cow::Borrowed(it))),
+                None => finished.next().map(|(id, it)| (id, Cow::Owned(it))),
+            }
+        })
     }
 
     /// Signals when a request that had to wait may succeed. `None` if it waits for other ids.
@@ -98,19 +134,15 @@ impl Transactions {
         self.active.get(id).is_some_and(|it| it.is_storing)
     }
 
-    fn unfinished(&self) -> impl Iterator<Item = (&String, &Transaction)> {
-        self.active.keys().map(|id| (id, &self.by_id[id]))
-    }
-
     /// The groups and partitions whose offsets depend on the outcome of a transaction.
     pub(in crate::group) fn pending_offsets(&self) -> impl Iterator<Item = (&str, &Partition)> {
-        let groups = self.unfinished().flat_map(|(_, it)| &it.offsets);
+        let groups = self.unfinished.values().flat_map(|it| &it.offsets);
         groups.flat_map(|(name, all)| all.iter().map(move |(it, _)| (name.as_str(), it)))
     }
 
     /// The id whose transaction a log has open for a producer, if the coordinator knows it.
     pub(super) fn find(&self, log: GroupId, producer: Producer) -> Option<String> {
-        let mut all = self.unfinished();
+        let mut all = self.unfinished.iter();
         let found = all.find(|(_, it)| it.producer == producer && it.logs.contains(&log));
         found.map(|(id, _)| id.clone())
     }
@@ -118,18 +150,22 @@ impl Transactions {
     /// Refuses a request that its producer has given up on, by continuing on a newer connection.
     /// Requests do not name their transaction, so it could otherwise end the next one.
     fn check_order(&mut self, sender: &Sender, connection: u64) -> Result<(), Code> {
-        match self.by_id.get_mut(&sender.id) {
-            Some(it) if it.producer == sender.producer => {
-                it.connection = it.connection.max(connection);
-                (it.connection == connection).then_some(()).ok_or(LATE)
+        let found = self.get(&sender.id);
+        match found.filter(|it| it.producer == sender.producer) {
+            Some(it) if it.connection > connection => return Err(LATE),
+            Some(it) if it.connection < connection => {
+                let mut it = it.into_owned();
+                it.connection = connection;
+                self.put(&sender.id, it);
             }
-            _ => Ok(()),
+            _ => {}
         }
+        Ok(())
     }
 
     /// Waits while a decided transaction is open in some log.
     pub(super) fn check_ended(&self, id: &str) -> Result<(), Code> {
-        match self.by_id.get(id).is_some_and(Transaction::is_ending) {
+        match self.unfinished.get(id).is_some_and(Transaction::is_ending) {
             true => Err(WAIT),
             false => Ok(()),
         }
@@ -143,9 +179,9 @@ impl Groups {
             self.raise_order(offsets);
         }
         let table = &mut self.transactions;
-        let old = table.by_id.remove(id);
+        let old = (table.unfinished.remove(id)).or_else(|| table.finished.remove(id));
         if let Some(old) = &old {
-            self.usage.adjust(&old.owner, old.size(id), 0);
+            table.usage.adjust(&old.owner, old.size(id), 0);
             table.log_count -= old.logs.len();
         }
         match new.as_ref().filter(|it| it.step().is_some()) {
@@ -159,9 +195,10 @@ impl Groups {
             }
         }
         if let Some(new) = new {
-            self.usage.adjust(&new.owner, 0, new.size(id));
+            table.usage.adjust(&new.owner, 0, new.size(id));
             table.log_count += new.logs.len();
-            table.by_id.insert(id.into(), new);
+            table.origins.insert(new.origin);
+            table.put(id, new);
         }
     }
 
@@ -169,20 +206,18 @@ impl Groups {
     fn store(&mut self, id: &str, mut new: Transaction, now: Millis) -> Result<(), Code> {
         new.changed_at = now;
         let (table, record) = (&self.transactions, record::transaction(id, Some(&new)));
-        let old = table.by_id.get(id);
-        let growth = new.size(id).saturating_sub(old.map_or(0, |it| it.size(id)));
-        if growth > 0 && !self.usage.allows(&new.owner, 0, growth, old.is_none()) {
+        let old = table.get(id).map(|it| (it.size(id), it.logs.len()));
+        let (old_size, old_log_count) = old.unwrap_or_default();
+        let growth = new.size(id).saturating_sub(old_size);
+        if growth > 0 && !table.usage.allows(&new.owner, 0, growth, old.is_none()) {
             let (subject, owner) = (format!("transactional id {id:?}"), new.owner);
-            self.refusal = Some(Refusal { subject, owner });
+            self.transactions.refusal = Some(Refusal { subject, owner });
             return Err(NO_ROOM);
         }
         if new.state == State::Ongoing && record.len() > GROWN_RECORD_SIZE_MAX {
             return Err(NO_ROOM);
         }
-        let added_logs = new
-            .logs
-            .len()
-            .saturating_sub(old.map_or(0, |it| it.logs.len()));
+        let added_logs = new.logs.len().saturating_sub(old_log_count);
         if added_logs > 0 && table.log_count + added_logs > TRANSACTION_COUNT_MAX {
             return Err(WAIT);
         }
@@ -205,10 +240,10 @@ impl Groups {
         if self.transactions.is_storing(id) {
             return Err(WAIT);
         }
-        let old = self.transactions.by_id.get(id);
-        let mut new = old.ok_or(Code::InvalidProducerIdMapping)?.clone();
+        let old = (self.transactions.get(id)).ok_or(Code::InvalidProducerIdMapping)?;
+        let mut new = Transaction::clone(&old);
         let result = request(&mut new);
-        if old != Some(&new) {
+        if *old != new {
             self.store(id, new, now)?;
         }
         result
@@ -224,8 +259,12 @@ impl Groups {
         if !(1..=init.timeout_max).contains(&init.timeout) {
             return Err(Code::InvalidTransactionTimeout);
         }
-        if self.transactions.by_id.contains_key(id) {
+        if self.transactions.get(id).is_some() {
             return self.update(id, now, |it| it.init(init));
+        }
+        // The id has been forgotten, and with it whether another producer had replaced this one.
+        if init.expected.is_some() {
+            return Err(Code::ProducerFenced);
         }
         let new = Transaction::new(init);
         let producer = new.producer;
@@ -264,6 +303,14 @@ impl Groups {
             None if caller.generation >= 0 => Err(Code::IllegalGeneration),
             None => Ok(()),
         };
+        // The end of the transaction cannot be refused, so the group must have room now.
+        let owner = (self.transactions.get(&sender.id)).and_then(|it| it.owner.clone());
+        let none = Offsets::default();
+        let growth = self.offsets(&caller.group).unwrap_or(&none).growth(commits);
+        let is_member = is_member.and_then(|()| {
+            let has_room = self.has_room(&caller.group, &owner, growth);
+            has_room.then_some(()).ok_or(NO_ROOM)
+        });
         let order = self.order + 1;
         let result = self.update(&sender.id, now, |it| {
             it.check_ongoing(sender.producer).and(is_member)?;
@@ -283,7 +330,7 @@ impl Groups {
         group: &str,
         is_deleted: impl Fn(&Partition) -> bool,
     ) {
-        let changed = self.transactions.unfinished().filter_map(|(id, old)| {
+        let changed = self.transactions.unfinished.iter().filter_map(|(id, old)| {
             let mut pending = old.offsets.get(group)?.clone();
             pending.retain(|(partition, _)| !is_deleted(partition));
             let mut new = old.clone();
@@ -328,8 +375,16 @@ impl Groups {
 
     /// Fences the loaded producers of other origins. Every coordinator does this, so it need not be stored.
     pub(in crate::group) fn retire_producers(&mut self, origin: u32) {
+        if self.transactions.origins.iter().all(|it| *it == origin) {
+            return;
+        }
         let others = (self.transactions.after(None)).filter(|(_, it)| it.origin != origin);
-        for (id, mut it) in Vec::from_iter(others.map(|(id, it)| (id.clone(), it.clone()))) {
+        for id in Vec::from_iter(others.map(|(id, _)| id.to_owned())) {
+            let mut it = self
+                .transactions
+                .get(&id)
+                .expect("it is listed")
+                .into_owned();
             it.retire();
             self.restore_transaction(&id, Some(it));
         }
@@ -372,10 +427,10 @@ impl Groups {
         let Some(progress) = table.active.get_mut(id).filter(|it| !it.is_storing) else {
             return;
         };
-        let transaction = &table.by_id[id];
-        let Some(kind) = transaction.step() else {
+        let Some(transaction) = table.unfinished.get(id) else {
             return drop(table.active.remove(id));
         };
+        let kind = transaction.step().expect("it is unfinished");
         for log in std::mem::take(&mut progress.unsent) {
             table.ticket_count += 1;
             progress.sent.insert(log, table.ticket_count);
@@ -398,7 +453,7 @@ impl Groups {
     /// Nothing waits for these records: without them, the next coordinator repeats the steps. The
     /// offsets go first, so the transaction keeps them until the group has them.
     fn complete(&mut self, id: &str, now: Instant) {
-        let mut transaction = self.transactions.by_id[id].clone();
+        let mut transaction = self.transactions.unfinished[id].clone();
         for (group, mut commits) in transaction.complete() {
             let current = |partition: &Partition| self.offsets(&group)?.all().get(partition);
             commits.retain(|(partition, it)| current(partition).is_none_or(|old| it.follows(old)));
@@ -410,10 +465,8 @@ impl Groups {
 
     /// Aborts the transactions that have exceeded their timeout, and returns their ids.
     pub(in crate::group) fn expire_transactions(&mut self, now: Millis) -> Vec<String> {
-        let Transactions { by_id, active, .. } = &mut self.transactions;
         let mut due = Vec::new();
-        for id in active.keys() {
-            let it = by_id.get_mut(id).expect("it is active");
+        for (id, it) in &mut self.transactions.unfinished {
             // An earlier coordinator's clock may have been ahead.
             it.started_at = it.started_at.min(Some(now));
             let deadline = it.started_at.map(|at| at + Millis::from(it.timeout));
@@ -425,24 +478,29 @@ impl Groups {
         due.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// Visits the next few ids, and forgets those that have been idle for long.
-    pub(in crate::group) fn sweep_transactions(&mut self, now: Millis) {
-        let table = &self.transactions;
-        let next = || table.after(table.swept.as_deref()).take(SWEEP_COUNT);
-        let expired = next().filter(|(id, it)| {
-            let lifetime = match self.usage.allows(&it.owner, 0, GROUP_STATE_MAX / 8, true) {
-                true => IDLE_LIFETIME,
-                false => IDLE_LIFETIME_MIN,
+    /// Visits the next few ids, and forgets those that have been idle for long. Returns how many.
+    pub(in crate::group) fn sweep_transactions(&mut self, now: Millis) -> usize {
+        let table = &mut self.transactions;
+        let (start, mut expired) = (table.swept.take(), Vec::new());
+        for (count, (id, it)) in (1..=SWEEP_COUNT).zip(table.finished.after(start.as_deref())) {
+            // An id that was used only once goes first.
+            let eighths = if it.is_reused { 7 } else { 6 };
+            let lifetime = match table.usage.exceeds(&it.owner, eighths) {
+                true => IDLE_LIFETIME_MIN,
+                false => IDLE_LIFETIME,
             };
-            now - it.changed_at >= lifetime && !table.active.contains_key(*id)
-        });
-        let expired = Vec::from_iter(expired.map(|(id, _)| id.clone()));
-        let last = next().nth(SWEEP_COUNT - 1).map(|(id, _)| id.clone());
-        self.transactions.swept = last;
-        for id in expired {
-            self.restore_transaction(&id, None);
-            self.backlog.add_record(record::transaction(&id, None));
+            if now - it.changed_at >= lifetime && !table.active.contains_key(id) {
+                expired.push(id.to_owned());
+            }
+            if count == SWEEP_COUNT {
+                table.swept = Some(id.into());
+            }
         }
+        for id in &expired {
+            self.restore_transaction(id, None);
+            self.backlog.add_record(record::transaction(id, None));
+        }
+        expired.len()
     }
 }
 

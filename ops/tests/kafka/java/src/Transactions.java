@@ -204,6 +204,7 @@ final class Transactions extends Suite {
         check("next epoch", () -> sender.init(4, PATIENCE_MS));
         check("next epoch again", () -> sender.with(0, -1).init(4, PATIENCE_MS));
         check("next epoch of another producer", () -> sender.with(1000, 0).init(4, PATIENCE_MS));
+        check("next epoch of an unknown id", () -> new Sender("forgotten").with(1000, 4).init(4, PATIENCE_MS));
         check("replacement", () -> new Sender("epochs").init(4, PATIENCE_MS));
         for (int version : new int[] {3, 4}) {
             check("next epoch after a replacement, version " + version, () -> sender.init(version, PATIENCE_MS));

@@ -65,7 +65,8 @@ fn check(world: &World) -> i64 {
             assert!(is_explained, "{id} has skipped input {input}");
         }
     }
-    assert_eq!(stored.size(), world.groups().size(), "memory has leaked");
+    let sizes = |it: &Groups| (it.size(), it.transactions.usage.total());
+    assert_eq!(sizes(&stored), sizes(world.groups()), "memory has leaked");
     offsets.iter().map(|it| it.1).sum()
 }
 

@@ -91,6 +91,14 @@ impl Rig {
         sender
     }
 
+    fn at_last_epoch(&mut self, id: &str) -> Sender {
+        let mut sender = self.init(id, None).unwrap();
+        let mut it = self.groups.transactions.get(id).unwrap().into_owned();
+        (it.producer.epoch, sender.producer.epoch) = (EPOCH_MAX, EPOCH_MAX);
+        self.groups.restore_transaction(id, Some(it));
+        sender
+    }
+
     fn pass(&mut self, time: Millis) {
         self.now += time;
         self.groups.expire_transactions(self.now);
@@ -99,7 +107,7 @@ impl Rig {
     }
 
     fn state(&self, id: &str) -> Option<State> {
-        Some(load(&self.log).transactions.by_id.get(id)?.state)
+        Some(load(&self.log).transactions.get(id)?.state)
     }
 }
 
@@ -120,9 +128,7 @@ fn a_replaced_producer_learns_of_its_commit_and_can_do_nothing_else() {
 #[test]
 fn the_last_epoch_is_followed_by_a_new_producer_id_also_on_a_retry() {
     let mut rig = Rig::new();
-    let mut old = rig.init("a", None).unwrap();
-    old.producer.epoch = EPOCH_MAX;
-    rig.groups.transactions.by_id.get_mut("a").unwrap().producer = old.producer;
+    let old = rig.at_last_epoch("a");
     rig.add(&old, 1).unwrap();
     let new = rig.init("a", Some(&old)).unwrap().producer;
     assert!(new.id != old.producer.id && new.epoch == 0);
@@ -248,12 +254,19 @@ fn idle_ids_expire_and_do_so_sooner_when_memory_is_short() {
     rig.pass(IDLE_LIFETIME - 1);
     assert_eq!(rig.state("old"), Some(State::Empty));
     rig.pass(1);
-    assert_eq!((rig.state("old"), rig.groups.size()), (None, 0));
+    assert_eq!(
+        (rig.state("old"), rig.groups.transactions.usage.total()),
+        (None, 0)
+    );
     assert_eq!(rig.add(&old, 1), Err(Code::InvalidProducerIdMapping));
 
     let open = rig.begin("open");
     rig.add_offsets(&open, &commits(7)).unwrap();
     rig.groups.usage.adjust(&None, 0, GROUP_STATE_MAX);
+    let refused = rig.add_offsets(&open, &commits(8));
+    assert_eq!(refused, Err(Code::InvalidCommitOffsetSize));
+    assert!(rig.init("apart", None).is_ok());
+    (rig.groups.transactions.usage).adjust(&None, 0, GROUP_STATE_MAX);
     assert_eq!(rig.init("new", None).err(), Some(Code::PolicyViolation));
     assert_eq!(rig.add(&open, 3), Err(Code::PolicyViolation));
     // An end needs no memory.
@@ -261,4 +274,46 @@ fn idle_ids_expire_and_do_so_sooner_when_memory_is_short() {
     assert_eq!(stable_offset(&load(&rig.log), "g"), Ok(7));
     rig.pass(IDLE_LIFETIME_MIN);
     assert_eq!(rig.state("open"), None);
+}
+
+#[test]
+fn a_forgotten_id_does_not_let_a_replaced_producer_start_again() {
+    let mut rig = Rig::new();
+    let [old, _] = [(); 2].map(|()| rig.init("a", None).unwrap());
+    rig.pass(IDLE_LIFETIME);
+    assert_eq!(rig.state("a"), None);
+    assert_eq!(rig.add(&old, 1), Err(Code::InvalidProducerIdMapping));
+    assert_eq!(rig.init("a", Some(&old)).err(), Some(Code::ProducerFenced));
+    rig.init("a", None).unwrap();
+    assert_eq!(rig.init("a", Some(&old)).err(), Some(Code::ProducerFenced));
+}
+
+#[test]
+fn a_new_id_for_each_transaction_displaces_neither_a_reused_id_nor_a_group() {
+    let mut rig = Rig::new();
+    rig.groups.transactions.usage.limit = 1 << 20;
+    let steady = rig.begin("steady");
+    rig.end(&steady, true).unwrap();
+    rig.add(&steady, 1).and(rig.end(&steady, true)).unwrap();
+    // Within an hour, these take half of the memory.
+    for number in 0..12_000 {
+        let sender = rig.begin(&format!("orders-enrichment-sink-{number}"));
+        rig.end(&sender, true).unwrap();
+        if number % 100 == 0 {
+            rig.pass(IDLE_LIFETIME_MIN / 32);
+        }
+    }
+    assert!(rig.groups.transactions.count() < 5000 && rig.groups.size() == 0);
+    assert_eq!(rig.add(&steady, 1), Ok(()));
+}
+
+#[test]
+fn a_user_has_room_for_the_ids_of_64_tasks_with_a_checkpoint_each_second() {
+    let (mut rig, mut init) = (Rig::new(), init(None, 1));
+    init.owner = Some("flink".into());
+    let id = "orders-enrichment-sink-63-3599";
+    rig.run(|it, now| it.init_producer(id, &init, now)).unwrap();
+    let usage = &mut rig.groups.transactions.usage;
+    usage.adjust(&init.owner, 0, 64 * 3600 * usage.total());
+    assert!(!usage.exceeds(&init.owner, 6));
 }

@@ -410,12 +410,7 @@ impl World {
     fn on_reply(&mut self, call: &Call, reply: Reply) {
         let number = self.next_number();
         let (id, producer) = (&call.sender.id, call.sender.producer);
-        let latest = self
-            .groups()
-            .transactions
-            .by_id
-            .get(id)
-            .map(|it| it.producer);
+        let latest = self.groups().transactions.get(id).map(|it| it.producer);
         let client = &mut self.clients[call.client];
         if client.awaited.take_if(|it| *it == call.number).is_none() {
             return;
