@@ -1,6 +1,8 @@
 //! One client connection. Replies leave in the order of the requests. A Produce request starts as
 //! soon as it arrives; any other is decoded only in its turn.
 
+mod enlist;
+
 use std::cell::Cell;
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -15,6 +17,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use self::enlist::Enlisted;
 use crate::Broker;
 use crate::access::User;
 use crate::dispatch::{api_versions, is_change};
@@ -175,6 +178,7 @@ impl Connection<'_> {
         queue: mpsc::Sender<Box<Queued<'a>>>,
     ) -> Option<()> {
         let (broker, mut producer) = (self.broker, Producer::new(&self.broker.memory.producers));
+        let mut enlisted = Enlisted::default();
         let mut reader = BufReader::with_capacity(ALLOWANCE, reader);
         loop {
             let size = reader.read_u32().await.ok()? as usize;
@@ -200,7 +204,11 @@ impl Connection<'_> {
                             let user = login.user(broker)?;
                             let elements = body.element_count() * ELEMENT_SIZE;
                             memory.1.set(size + elements);
-                            let submitted = Box::pin(producer.submit(broker, user, request)).await;
+                            let submit = async {
+                                let added = enlisted.add(broker, user, &request).await;
+                                producer.submit(broker, user, request, added).await
+                            };
+                            let submitted = Box::pin(submit).await;
                             memory.1.set(elements);
                             Work::Produce(submitted)
                         }
@@ -290,7 +298,7 @@ impl Connection<'_> {
             let mut charge = budget.replies.charge(&owner, 0);
             let (mut is_last, mut _window) = (false, Vec::new());
             let frame: Slices = match work {
-                Work::ApiVersions => api_versions(&header)?.into(),
+                Work::ApiVersions => api_versions(&header, self.broker.topology().level)?.into(),
                 Work::Sasl(reply) => {
                     is_last = reply.is_failure();
                     match reply {

@@ -3,7 +3,9 @@
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
-use kafka_protocol::messages::api_versions_response::ApiVersion;
+use kafka_protocol::messages::api_versions_response::{
+    ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
+};
 use kafka_protocol::messages::create_acls_response::AclCreationResult;
 use kafka_protocol::messages::delete_acls_response::DeleteAclsFilterResult;
 use kafka_protocol::messages::{
@@ -12,6 +14,7 @@ use kafka_protocol::messages::{
     DescribeDelegationTokenResponse, InitProducerIdResponse, RenewDelegationTokenResponse,
 };
 use ringwood_core::catalog::access::Principal;
+use ringwood_core::topology::Level;
 
 use crate::access::User;
 use crate::wire::request::{Header, Query, versions};
@@ -42,8 +45,8 @@ pub(crate) fn is_change(key: ApiKey) -> bool {
 }
 
 /// A version that is too new gets an error in version 0, and the client picks another from the list.
-pub(crate) fn api_versions(header: &Header) -> Option<Frame> {
-    let (mut response, mut header) = (ApiVersionsResponse::default(), header.clone());
+pub(crate) fn api_versions(header: &Header, level: Level) -> Option<Frame> {
+    let (mut response, mut header) = (features(level), header.clone());
     for (key, min, max) in versions() {
         let api = ApiVersion::default().with_api_key(key as i16);
         response
@@ -54,6 +57,24 @@ pub(crate) fn api_versions(header: &Header) -> Option<Frame> {
         }
     }
     encode(&header, response)
+}
+
+/// Producers use KIP-890 once they see this feature. Release 0.1.2 could not continue their transactions.
+fn features(level: Level) -> ApiVersionsResponse {
+    let response = ApiVersionsResponse::default();
+    if level < Level::V3 {
+        return response;
+    }
+    let (name, version) = ("transaction.version", 2);
+    let supported = SupportedFeatureKey::default().with_name(text(name));
+    let finalized = FinalizedFeatureKey::default().with_name(text(name));
+    let finalized = finalized.with_min_version_level(version);
+    response
+        .with_supported_features(vec![
+            supported.with_min_version(1).with_max_version(version),
+        ])
+        .with_finalized_features(vec![finalized.with_max_version_level(version)])
+        .with_finalized_features_epoch(level.0.into())
 }
 
 impl Broker {

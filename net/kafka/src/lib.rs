@@ -153,6 +153,8 @@ pub struct Counters {
     pub rewinds: AtomicU64,
     /// The connections that it has closed to wake a transactional producer.
     pub stalled_offsets: AtomicU64,
+    /// The partitions that it has added to transactions for Produce requests.
+    pub added_partitions: AtomicU64,
     /// 1 while it coordinates, and how often it has begun to.
     pub is_coordinator: AtomicU64,
     pub takeovers: AtomicU64,

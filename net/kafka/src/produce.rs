@@ -50,6 +50,8 @@ pub(crate) struct Producer {
     owner: Owner,
     /// That request names a transactional id that the user may use.
     may_transact: bool,
+    /// Whether its partitions could be added to its transaction, if that was needed.
+    added: Result<(), Code>,
     /// That request's version has the codec.
     allows_zstd: bool,
     /// Its reply can name another leader.
@@ -206,6 +208,7 @@ impl Producer {
             memory: Arc::clone(memory),
             owner: Owner::Anonymous,
             may_transact: false,
+            added: Ok(()),
             allows_zstd: false,
             follows_leaders: false,
             streams: BTreeMap::new(),
@@ -217,7 +220,9 @@ impl Producer {
         broker: &Broker,
         user: &User,
         request: Produce,
+        added: Result<(), Code>,
     ) -> Submitted {
+        self.added = added;
         self.owner.clone_from(&user.owner);
         self.allows_zstd = request.allows_zstd;
         self.follows_leaders = request.follows_leaders;
@@ -280,6 +285,9 @@ impl Producer {
         let (owner, pool) = (Owner::Log(group), &broker.memory.appends);
         // Everything that can wait comes before the records are decompressed.
         let admit = timeout(APPEND_TIMEOUT, async {
+            if is_transactional {
+                self.added?;
+            }
             // Only an idempotent producer is sure to send the batch again, and in order.
             let hint = stream.as_ref().and_then(|it| it.0.hint.as_ref());
             if self.follows_leaders && hint.is_some_and(|it| broker.redirects(log, it)) {
@@ -350,15 +358,20 @@ impl Producer {
         if let Some(stream) = self.streams.get(&key) {
             return Rc::clone(stream);
         }
+        // With KIP-890, each transaction has a new epoch. Its sequences start at 0.
+        let older = self.streams.extract_if((group, id, 0)..key, |_, _| true);
+        let hint = older
+            .last()
+            .map(|(_, it)| it.hint.clone().unwrap_or_default());
         if self.memory.free(&self.owner) == 0 {
             self.streams.clear();
         }
         let has_room = self.memory.free(&self.owner) > 0;
         let stream = Rc::new(Stream {
-            near: Cell::new(None),
+            near: Cell::new(hint.is_some().then(|| (0, Instant::now()))),
             window: Arc::new(Semaphore::new(PRODUCER_WINDOW)),
             failed: Cell::new(None),
-            hint: has_room.then(Cell::default),
+            hint: has_room.then(|| hint.unwrap_or_default()),
             _memory: self.memory.charge(&self.owner, STREAM_SIZE),
         });
         if has_room {
@@ -536,6 +549,16 @@ mod tests {
         );
         connections[0].stream(GroupId(1), 10, 0);
         assert_eq!(memory.free(&Owner::Anonymous), 9 * STREAM_SIZE);
+    }
+
+    #[test]
+    fn a_new_epoch_replaces_the_stream_of_the_one_before() {
+        let mut connection = Producer::new(&Pool::new(1 << 20, 1 << 20));
+        for (log, epoch) in [(1, 0), (2, 0), (1, 1), (1, 2)] {
+            connection.stream(GroupId(log), 7, epoch);
+        }
+        let keys = Vec::from_iter(connection.streams.keys().map(|it| (it.0.0, it.2)));
+        assert_eq!(keys, [(1, 2), (2, 0)]);
     }
 
     #[test]

@@ -29,6 +29,16 @@ pub(crate) struct Forwarded {
 }
 
 impl Broker {
+    /// Passes a call to this listener's coordinator.
+    pub(crate) async fn route_call(&self, call: Value) -> Option<Value> {
+        let Some(first) = &self.first_thread else {
+            return Some(self.answer_call(call).await);
+        };
+        let (reply, answer) = oneshot::channel();
+        first.send(Job::Call(call, reply)).ok()?;
+        answer.await.ok()
+    }
+
     /// Answers a request on the thread that is responsible for it. Dropping the future abandons it there.
     pub(crate) async fn route(
         &self,

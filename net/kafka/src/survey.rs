@@ -128,6 +128,11 @@ impl Survey {
         (latest.as_ref()).is_some_and(|it| registered(&it.value).any(|it| it.0 == node))
     }
 
+    /// The coordinator's node at the last survey, however old.
+    pub(crate) fn coordinator(&self) -> Option<NodeId> {
+        coordinator(&self.leases.latest.borrow().as_ref()?.value)
+    }
+
     /// The host and port of a node's listener at the last survey.
     pub(crate) fn address(&self, node: NodeId) -> Option<(String, u16)> {
         let latest = self.leases.latest.borrow();
@@ -170,6 +175,11 @@ fn registered(leases: &[LeaseInfo]) -> impl Iterator<Item = (NodeId, &str)> {
         let node = it.name.strip_prefix(BROKER_LEASE_PREFIX)?.parse().ok()?;
         Some((NodeId(node), it.holder.as_str()))
     })
+}
+
+fn coordinator(leases: &[LeaseInfo]) -> Option<NodeId> {
+    let lease = leases.iter().find(|it| it.name == COORDINATOR_LEASE)?;
+    lease.holder.parse().ok().map(NodeId)
 }
 
 /// `None` unless a client could connect to it.
@@ -275,11 +285,8 @@ impl Broker {
             .chain([(self.node, &*self.settings.advertised)])
             .filter_map(|(node, address)| Some((node, split_address(address)?)))
             .collect();
-        let coordinator = leases.iter().find(|lease| lease.name == COORDINATOR_LEASE);
         View {
-            coordinator: coordinator
-                .and_then(|it| it.holder.parse().ok())
-                .map(NodeId),
+            coordinator: coordinator(leases),
             status,
             brokers,
         }

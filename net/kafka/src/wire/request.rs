@@ -104,6 +104,8 @@ pub(crate) struct Produce {
     pub(crate) transactional_id: Option<String>,
     pub(crate) acks: i16,
     pub(crate) allows_zstd: bool,
+    /// Its producer does not add the partitions to the transaction itself.
+    pub(crate) adds_partitions: bool,
     /// The reply can name another leader.
     pub(crate) follows_leaders: bool,
     pub(crate) topics: ByPartition<Bytes, TopicRef>,
@@ -297,6 +299,7 @@ pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
                 transactional_id,
                 acks,
                 allows_zstd: r.version >= 7,
+                adds_partitions: r.version >= 12,
                 follows_leaders: r.version >= 10 && acks != 0,
                 topics,
             })

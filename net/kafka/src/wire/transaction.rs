@@ -9,13 +9,13 @@ use super::group::{Caller, Commit, NO_GENERATION, topic_partitions};
 use super::reader::Reader;
 use super::request::{ByPartition, by_partition};
 
-/// Each API with its lowest and highest version. Later versions belong to KIP-890, or filter ids
-/// by a regular expression.
+/// Each API with its lowest and highest version. Later versions are for brokers, or filter ids by a
+/// regular expression.
 pub(crate) const VERSIONS: &[(ApiKey, i16, i16)] = &[
     (ApiKey::AddPartitionsToTxn, 0, 3),
     (ApiKey::AddOffsetsToTxn, 0, 4),
-    (ApiKey::TxnOffsetCommit, 0, 4),
-    (ApiKey::EndTxn, 0, 4),
+    (ApiKey::TxnOffsetCommit, 0, 5),
+    (ApiKey::EndTxn, 0, 5),
     (ApiKey::ListTransactions, 0, 1),
     (ApiKey::DescribeTransactions, 0, 0),
     (ApiKey::DescribeProducers, 0, 0),
@@ -58,7 +58,7 @@ impl Producer {
 }
 
 /// The transactional producer that sends a request.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Sender {
     pub(crate) id: String,
     pub(crate) producer: Producer,

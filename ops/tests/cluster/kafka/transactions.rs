@@ -1,6 +1,7 @@
 //! Transactions across nodes. The Java scenarios cover the replies of a single broker.
 
 mod backup;
+mod epochs;
 
 use std::collections::BTreeMap;
 
@@ -175,6 +176,10 @@ impl Producer {
     fn begin(&mut self, brokers: &Brokers, value: &'static str, offset: i64) {
         self.add(brokers);
         self.send(brokers, value).unwrap();
+        self.commit_offset(brokers, 3, offset).unwrap();
+    }
+
+    fn commit_offset(&self, brokers: &Brokers, version: i16, offset: i64) -> Result<(), Code> {
         let partition = TxnOffsetCommitRequestPartition::default().with_committed_offset(offset);
         let topic = TxnOffsetCommitRequestTopic::default()
             .with_name(text("t"))
@@ -185,7 +190,10 @@ impl Producer {
             .with_producer_epoch(self.epoch)
             .with_group_id(text("g"))
             .with_topics(vec![topic]);
-        (brokers.ask(3, &request, |it| it.topics[0].partitions[0].error_code)).unwrap();
+        (brokers.ask(version, &request, |it| {
+            it.topics[0].partitions[0].error_code
+        }))
+        .map(drop)
     }
 
     fn end_request(&self, commits: bool) -> EndTxnRequest {

@@ -1,5 +1,6 @@
-//! Kafka producers: an idempotent one, and pools of transactional ones.
+//! Kafka producers: an idempotent one, and pools of transactional ones in both protocols.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use kafka_protocol::messages::txn_offset_commit_request::{
 };
 use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest,
-    TxnOffsetCommitRequest,
+    ProduceRequest, TxnOffsetCommitRequest,
 };
 use kafka_protocol::protocol::Request;
 
@@ -38,6 +39,11 @@ struct Producer<'a> {
     id: i64,
     epoch: i16,
     sequences: BTreeMap<&'static str, i32>,
+    /// Whether it uses KIP-890 once the cluster is upgraded, and whether its present transaction does.
+    knows_890: bool,
+    uses_890: bool,
+    /// The last batch of an earlier transaction, as if the network had held a copy up.
+    late: Option<ProduceRequest>,
     /// The open transaction, and its logs.
     open: Option<(usize, Vec<&'static str>)>,
 }
@@ -59,6 +65,9 @@ impl<'a> Producer<'a> {
             id: -1,
             epoch: -1,
             sequences: BTreeMap::new(),
+            knows_890: rng.u8(..3) > 0,
+            uses_890: false,
+            late: None,
             open: None,
         };
         it.restart();
@@ -108,8 +117,14 @@ impl<'a> Producer<'a> {
         text(self.transactional_id.as_ref().unwrap())
     }
 
+    /// Of TxnOffsetCommit and EndTxn.
+    fn version(&self) -> i16 {
+        if self.uses_890 { 5 } else { 3 }
+    }
+
     fn begin(&mut self) -> usize {
         let open = self.open.get_or_insert_with(|| {
+            self.uses_890 = self.knows_890 && !self.world.has_old_nodes.load(Ordering::Relaxed);
             let all = &mut self.world.reference().transactions;
             all.push(Transaction::default());
             (all.len() - 1, Vec::new())
@@ -120,7 +135,7 @@ impl<'a> Producer<'a> {
     fn add(&mut self, log: &'static str) -> Result<(), Restart> {
         self.begin();
         let logs = &mut self.open.as_mut().unwrap().1;
-        if logs.contains(&log) {
+        if self.uses_890 || logs.contains(&log) {
             return Ok(());
         }
         logs.push(log);
@@ -178,8 +193,9 @@ impl<'a> Producer<'a> {
         let mut request = raw::produce(topic, partition, raw::record(""))
             .with_transactional_id(self.transactional_id.as_deref().map(text));
         request.topic_data[0].partition_data[0].records = Some(encoded);
+        let version = if self.uses_890 { 12 } else { 9 };
         self.ask(
-            ("Produce", 9),
+            ("Produce", version),
             &request,
             |it| it.responses[0].partition_responses[0].error_code,
             |it| {
@@ -189,6 +205,9 @@ impl<'a> Producer<'a> {
                     .acknowledge(&batch, base.try_into().unwrap());
             },
         )?;
+        if self.uses_890 {
+            self.late = Some(request);
+        }
         Ok(batch)
     }
 
@@ -199,7 +218,9 @@ impl<'a> Producer<'a> {
             .with_producer_id(self.id.into())
             .with_producer_epoch(self.epoch)
             .with_group_id(text(GROUP));
-        self.ask(("AddOffsetsToTxn", 3), &request, |it| it.error_code, |_| {})?;
+        if !self.uses_890 {
+            self.ask(("AddOffsetsToTxn", 3), &request, |it| it.error_code, |_| {})?;
+        }
         let partition = TxnOffsetCommitRequestPartition::default().with_committed_offset(offset);
         let topic = TxnOffsetCommitRequestTopic::default()
             .with_name(text("a"))
@@ -211,7 +232,7 @@ impl<'a> Producer<'a> {
             .with_group_id(text(GROUP))
             .with_topics(vec![topic]);
         self.ask(
-            ("TxnOffsetCommit", 3),
+            ("TxnOffsetCommit", self.version()),
             &request,
             |it| it.topics[0].partitions[0].error_code,
             |_| {},
@@ -231,17 +252,37 @@ impl<'a> Producer<'a> {
             .with_producer_id(self.id.into())
             .with_producer_epoch(self.epoch)
             .with_committed(commits);
+        let next = Cell::new((-1, -1));
         self.ask(
-            ("EndTxn", 3),
+            ("EndTxn", self.version()),
             &request,
             |it| it.error_code,
-            |_| {
+            |response| {
+                next.set((response.producer_id.0, response.producer_epoch));
                 let it = &mut world.reference().transactions[number];
                 // Whatever has happened meanwhile, an acknowledged commit holds.
                 (it.committed_at, it.may_abort) = (commits.then(Instant::now), !commits);
             },
         )?;
         self.open = None;
+        if next.get().0 >= 0 {
+            (self.id, self.epoch) = next.get();
+            self.sequences.clear();
+        }
+        if let Some(late) = self
+            .late
+            .take()
+            .filter(|_| next.get().0 >= 0 && number % 4 == 0)
+        {
+            let mut other = Connection::new(world, number);
+            let reply = other.call(12, &late, |it| {
+                it.responses[0].partition_responses[0].error_code
+            });
+            assert!(
+                !matches!(reply, Ok(Ok(_))),
+                "a late batch has begun a transaction"
+            );
+        }
         Ok(())
     }
 }

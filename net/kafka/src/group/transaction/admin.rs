@@ -49,13 +49,13 @@ impl Broker {
         let list = |id: &str, it: &Transaction| {
             let (state, age) = (format!("{:?}", it.state), now - it.started_at.unwrap_or(0));
             let is_listed = (filter.states.is_empty() || filter.states.contains(&state))
-                && (filter.producers.is_empty() || filter.producers.contains(&it.producer.id))
+                && (filter.producers.is_empty() || filter.producers.contains(&it.current().id))
                 && filter.older_than.is_none_or(|limit| age > limit)
                 && user.check_transactional_id(Right::Read, id).is_ok();
             is_listed.then(|| {
                 Listed::default()
                     .with_transactional_id(text(id))
-                    .with_producer_id(it.producer.id.into())
+                    .with_producer_id(it.current().id.into())
                     .with_transaction_state(state.into())
             })
         };
@@ -116,8 +116,8 @@ impl Broker {
             .with_transaction_state(format!("{:?}", transaction.state).into())
             .with_transaction_timeout_ms(transaction.timeout)
             .with_transaction_start_time_ms(transaction.started_at.unwrap_or(-1))
-            .with_producer_id(transaction.producer.id.into())
-            .with_producer_epoch(transaction.producer.epoch)
+            .with_producer_id(transaction.current().id.into())
+            .with_producer_epoch(transaction.current().epoch)
             .with_topics(topics.collect())
     }
 

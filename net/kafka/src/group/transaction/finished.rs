@@ -53,7 +53,7 @@ fn text(bytes: &[u8]) -> &str {
 
 impl Packed {
     fn new(id: &str, it: &Transaction) -> Self {
-        let producers = [Some(it.producer), it.previous, it.committed];
+        let producers = [Some(it.producer), it.next, it.previous, it.committed];
         let flags = [it.is_fenced, it.is_reused, it.owner.is_some()];
         let flags = flags.into_iter().chain([it.started_at.is_some()]);
         let flags = flags.chain(producers.map(|it| it.is_some()));
@@ -88,12 +88,13 @@ impl Packed {
         let flags = bytes.get_u8();
         let has = |bit: u8| flags >> bit & 1 == 1;
         let state = STATES[usize::from(bytes.get_u8())];
-        let [producer, previous, committed] = [4, 5, 6].map(|bit| {
+        let [producer, next, previous, committed] = [4, 5, 6, 7].map(|bit| {
             let (id, epoch) = has(bit).then(|| (bytes.get_i64(), bytes.get_i16()))?;
             Some(Producer { id, epoch })
         });
         Transaction {
             producer: producer.expect("it is always there"),
+            next,
             state,
             previous,
             committed,
@@ -154,6 +155,7 @@ mod tests {
             };
             let it = Transaction {
                 producer: producer().unwrap_or(Producer::NONE),
+                next: producer(),
                 previous: producer(),
                 committed: producer(),
                 state: STATES[random.usize(..3)],

@@ -15,9 +15,10 @@ use kafka_protocol::messages::{
 };
 use ringwood_core::catalog::access::Right;
 use ringwood_core::id::GroupId;
+use ringwood_core::topology::Level;
 
 use super::now;
-use super::state::Init;
+use super::state::{Init, Renewal};
 use super::table::LATE;
 use crate::Broker;
 use crate::access::User;
@@ -29,6 +30,9 @@ use crate::wire::group::{Caller, Commit};
 use crate::wire::request::{ByPartition, Header};
 use crate::wire::transaction::{Partitions, Producer, Request, Sender};
 use crate::wire::{Code, Error, Frame, code, encode, text};
+
+/// From this version on, TxnOffsetCommit begins a transaction, and EndTxn starts a new epoch.
+const KIP_890_VERSION: i16 = 5;
 
 impl Broker {
     pub(crate) async fn answer_transaction(
@@ -57,7 +61,8 @@ impl Broker {
                 let add = async {
                     user.check_transactional_id(Right::Append, &sender.id)?;
                     authorize(user, Right::Read, &group)?;
-                    self.add_logs(user, &sender, &BTreeSet::new()).await
+                    self.add_logs(&sender, Some(user.connection), &BTreeSet::new())
+                        .await
                 };
                 let code = error_code(add.await, version >= 2)?;
                 encode(
@@ -70,9 +75,13 @@ impl Broker {
                 encode(header, response.await)
             }
             Request::End { sender, commits } => {
-                let result = self.end_transaction(user, &sender, commits).await;
-                let code = error_code(result, version >= 2)?;
-                encode(header, EndTxnResponse::default().with_error_code(code))
+                let result = self.end_transaction(user, version, &sender, commits).await;
+                let next = result.unwrap_or(Producer::NONE);
+                let response = EndTxnResponse::default()
+                    .with_error_code(error_code(result.map(drop), version >= 2)?)
+                    .with_producer_id(next.id.into())
+                    .with_producer_epoch(next.epoch);
+                encode(header, response)
             }
             Request::List(filter) => encode(header, self.list_transactions(user, &filter).await),
             Request::Describe(ids) => encode(header, self.describe_transactions(user, &ids).await),
@@ -120,16 +129,16 @@ impl Broker {
         self.coordinator.transact(id, request).await
     }
 
-    async fn add_logs(
+    pub(in crate::group) async fn add_logs(
         &self,
-        user: &User,
         sender: &Sender,
+        connection: Option<u64>,
         logs: &BTreeSet<GroupId>,
     ) -> Result<(), Code> {
         let mut attempts = 0;
         let add = |it: &mut Groups| {
             attempts += 1;
-            it.add_to_transaction(sender, user.connection, logs, now())
+            it.add_to_transaction(sender, connection, logs, now())
         };
         let result = self.coordinator.repeat(&sender.id, add).await;
         match result {
@@ -167,7 +176,7 @@ impl Broker {
         }));
         let logs = found.iter().flatten().map(|(_, log)| *log).collect();
         let added = match authorized.and(logs) {
-            Ok(logs) => self.add_logs(user, sender, &logs).await,
+            Ok(logs) => self.add_logs(sender, Some(user.connection), &logs).await,
             Err(_) => Err(Code::OperationNotAttempted),
         };
         let added = error_code(added, version >= 2)?;
@@ -202,8 +211,14 @@ impl Broker {
         let authorized = (user.check_transactional_id(Right::Append, &sender.id))
             .and_then(|()| authorize(user, Right::Read, &caller.group));
         let commit = async |commits| {
-            let add = |it: &mut Groups| it.add_transaction_offsets(sender, caller, &commits, now());
+            let add = |it: &mut Groups| {
+                if version >= KIP_890_VERSION {
+                    it.add_to_transaction(sender, None, &BTreeSet::new(), now())?;
+                }
+                it.add_transaction_offsets(sender, caller, &commits, now())
+            };
             match self.coordinator.transact(&sender.id, add).await {
+                Err(Code::ProducerFenced) => Err(Code::InvalidProducerEpoch),
                 // Old clients treat these as fatal.
                 Err(Code::CoordinatorLoadInProgress | Code::ConcurrentTransactions)
                     if version < 4 =>
@@ -227,20 +242,31 @@ impl Broker {
         TxnOffsetCommitResponse::default().with_topics(topics.collect())
     }
 
+    /// Returns the producer of the next transaction, or [`Producer::NONE`] if it stays the same.
     async fn end_transaction(
         &self,
         user: &User,
+        version: i16,
         sender: &Sender,
         commits: bool,
-    ) -> Result<(), Code> {
+    ) -> Result<Producer, Code> {
         user.check_transactional_id(Right::Append, &sender.id)?;
-        let end = |it: &mut Groups| it.end_transaction(sender, user.connection, commits, now());
-        self.coordinator.transact(&sender.id, end).await?;
+        let renews = version >= KIP_890_VERSION && self.topology().level >= Level::V3;
+        let renewal = renews.then(|| Renewal {
+            new_id: new_producer_id(),
+            origin: self.origin(),
+        });
+        let end = |it: &mut Groups| match renewal {
+            Some(renewal) => it.end_and_renew(sender, commits, renewal, now()),
+            None => (it.end_transaction(sender, user.connection, commits, now()))
+                .and(Ok(Producer::NONE)),
+        };
+        let next = self.coordinator.transact(&sender.id, end).await?;
         // The outcome is final. Waiting lets the producer read what it has committed, and its next
         // transaction would have to wait as long.
         let ended = |it: &mut Groups| it.transactions.check_ended(&sender.id);
         let _ = self.coordinator.repeat(&sender.id, ended).await;
-        Ok(())
+        Ok(next)
     }
 }
 

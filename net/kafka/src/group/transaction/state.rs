@@ -38,6 +38,9 @@ pub(super) enum State {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::group) struct Transaction {
     pub(super) producer: Producer,
+    /// The producer of the next transaction, once the latest has been decided under KIP-890.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) next: Option<Producer>,
     pub(super) state: State,
     pub(super) timeout: i32,
     pub(super) started_at: Option<Millis>,
@@ -84,6 +87,21 @@ pub(super) struct Init {
     pub(super) owner: Owner,
 }
 
+/// What EndTxn needs in order to start a new epoch. The fields are those of [`Init`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Renewal {
+    pub(super) new_id: i64,
+    pub(super) origin: u32,
+}
+
+fn successor(Producer { id, epoch }: Producer, new_id: i64) -> Producer {
+    let (id, epoch) = match epoch < EPOCH_MAX {
+        true => (id, epoch + 1),
+        false => (new_id, 0),
+    };
+    Producer { id, epoch }
+}
+
 impl Transaction {
     pub(super) fn new(init: &Init) -> Self {
         Self {
@@ -91,6 +109,7 @@ impl Transaction {
                 id: init.new_id,
                 epoch: 0,
             },
+            next: None,
             state: State::Empty,
             timeout: init.timeout,
             started_at: None,
@@ -132,10 +151,22 @@ impl Transaction {
         matches!(self.state, State::PrepareCommit | State::PrepareAbort)
     }
 
+    /// The only producer that may go on.
+    pub(super) fn current(&self) -> Producer {
+        self.next.unwrap_or(self.producer)
+    }
+
+    /// Replaces the latest transaction with a new one.
+    fn begin(&mut self, state: State, now: Millis) {
+        self.is_reused |= self.state != State::Empty;
+        (self.producer, self.next) = (self.current(), None);
+        (self.state, self.started_at) = (state, Some(now));
+    }
+
     fn check(&self, producer: Producer) -> Result<(), Code> {
-        if producer.id != self.producer.id {
+        if producer.id != self.current().id {
             Err(Code::InvalidProducerIdMapping)
-        } else if producer.epoch != self.producer.epoch || self.is_fenced {
+        } else if producer.epoch != self.current().epoch || self.is_fenced {
             Err(Code::ProducerFenced)
         } else {
             Ok(())
@@ -145,17 +176,16 @@ impl Transaction {
     /// Starts the next epoch, after the transaction of this one has ended.
     pub(super) fn init(&mut self, init: &Init) -> Result<Producer, Code> {
         match init.expected {
-            Some(it) if Some(it) == self.previous => return Ok(self.producer),
-            Some(it) if it != self.producer => return Err(Code::ProducerFenced),
+            Some(it) if Some(it) == self.previous => return Ok(self.current()),
+            Some(it) if it != self.current() => return Err(Code::ProducerFenced),
             _ => self.fence(),
         }
         if self.is_ending() {
             return Err(Code::ConcurrentTransactions);
         }
         let old = std::mem::replace(self, Self::new(init));
-        if old.producer.epoch < EPOCH_MAX && old.origin == init.origin {
-            self.producer = old.producer;
-            self.producer.epoch += 1;
+        if old.origin == init.origin {
+            self.producer = successor(old.current(), init.new_id);
         }
         self.is_reused = true;
         self.committed = match old.state {
@@ -177,8 +207,7 @@ impl Transaction {
             return Err(Code::ConcurrentTransactions);
         }
         if self.state != State::Ongoing {
-            self.is_reused |= self.state != State::Empty;
-            (self.state, self.started_at) = (State::Ongoing, Some(now));
+            self.begin(State::Ongoing, now);
         }
         self.logs.extend(logs);
         Ok(())
@@ -216,6 +245,43 @@ impl Transaction {
             _ => return Err(Code::InvalidTxnState),
         }
         Ok(())
+    }
+
+    /// Decides the outcome, and returns the producer of the next transaction (KIP-890). Its epoch
+    /// tells that transaction from this one, so no late request can join it.
+    pub(super) fn end_and_renew(
+        &mut self,
+        producer: Producer,
+        commits: bool,
+        renewal: Renewal,
+        now: Millis,
+    ) -> Result<Producer, Code> {
+        let is_own = producer == self.producer;
+        if let Some(next) = self.next.filter(|_| is_own) {
+            let has_committed = matches!(self.state, State::PrepareCommit | State::CompleteCommit);
+            return (commits == has_committed)
+                .then_some(next)
+                .ok_or(Code::InvalidTxnState);
+        }
+        if commits && self.committed == Some(producer) {
+            // It has been replaced, and stays fenced.
+            return Ok(producer);
+        }
+        if is_own && self.is_fenced && !commits && self.origin == renewal.origin {
+            // It now knows that its transaction was aborted.
+            self.is_fenced = false;
+        } else {
+            self.check(producer)?;
+            match (self.state, commits) {
+                (State::Ongoing, _) => self.end(producer, commits)?,
+                _ if self.is_ending() => return Err(Code::ConcurrentTransactions),
+                (_, true) => return Err(Code::InvalidTxnState),
+                // A request that would have begun the transaction may still be on its way.
+                (_, false) => self.begin(State::CompleteAbort, now),
+            }
+        }
+        self.previous = Some(producer);
+        Ok(*self.next.insert(successor(producer, renewal.new_id)))
     }
 
     fn abort(&mut self) {

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use super::Millis;
 use super::finished::Finished;
-use super::state::{Init, State, Transaction};
+use super::state::{Init, Renewal, State, Transaction};
 use crate::group::offsets::{Committed, Offsets, Partition};
 use crate::group::quota::Usage;
 use crate::group::record;
@@ -148,10 +148,10 @@ impl Transactions {
     }
 
     /// Refuses a request that its producer has given up on, by continuing on a newer connection.
-    /// Requests do not name their transaction, so it could otherwise end the next one.
+    /// Before KIP-890, requests do not name their transaction, so it could otherwise end the next one.
     fn check_order(&mut self, sender: &Sender, connection: u64) -> Result<(), Code> {
         let found = self.get(&sender.id);
-        match found.filter(|it| it.producer == sender.producer) {
+        match found.filter(|it| it.current() == sender.producer) {
             Some(it) if it.connection > connection => return Err(LATE),
             Some(it) if it.connection < connection => {
                 let mut it = it.into_owned();
@@ -272,15 +272,17 @@ impl Groups {
     }
 
     /// Succeeds once the transaction is durable and open in these logs. That result may be reported
-    /// at once.
+    /// at once. A request without a `connection` belongs to KIP-890.
     pub(super) fn add_to_transaction(
         &mut self,
         sender: &Sender,
-        connection: u64,
+        connection: Option<u64>,
         logs: &BTreeSet<GroupId>,
         now: Millis,
     ) -> Result<(), Code> {
-        self.transactions.check_order(sender, connection)?;
+        if let Some(connection) = connection {
+            self.transactions.check_order(sender, connection)?;
+        }
         self.update(&sender.id, now, |it| it.add(sender.producer, logs, now))?;
         let progress = &self.transactions.active[&sender.id];
         let is_waiting = |log| progress.unsent.contains(log) || progress.sent.contains_key(log);
@@ -319,7 +321,6 @@ impl Groups {
         });
         result.map_err(|code| match code {
             NO_ROOM => Code::InvalidCommitOffsetSize,
-            Code::ProducerFenced => Code::InvalidProducerEpoch,
             code => code,
         })
     }
@@ -356,6 +357,17 @@ impl Groups {
     ) -> Result<(), Code> {
         self.transactions.check_order(sender, connection)?;
         self.update(&sender.id, now, |it| it.end(sender.producer, commits))
+    }
+
+    pub(super) fn end_and_renew(
+        &mut self,
+        sender: &Sender,
+        commits: bool,
+        renewal: Renewal,
+        now: Millis,
+    ) -> Result<Producer, Code> {
+        let end = |it: &mut Transaction| it.end_and_renew(sender.producer, commits, renewal, now);
+        self.update(&sender.id, now, end)
     }
 
     /// Aborts the open transaction of this producer, if it has one.

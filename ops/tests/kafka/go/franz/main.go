@@ -38,6 +38,7 @@ func main() {
 		consume(ctx, round*count)
 	}
 	inspect(ctx, admin, int64(len(codecs)*count))
+	transact(ctx, admin)
 
 	ok(must(admin.DeleteGroup(ctx, group)).Err)
 	ok(must(admin.DeleteTopic(ctx, topic)).Err)
@@ -93,6 +94,19 @@ func consume(ctx context.Context, first int) {
 		}
 	}
 	ok(consumer.CommitUncommittedOffsets(ctx))
+}
+
+// transact aborts and commits, and expects an epoch for each transaction.
+func transact(ctx context.Context, admin *kadm.Client) {
+	producer := connect(kgo.TransactionalID("franz"), kgo.DefaultProduceTopic(topic))
+	defer producer.Close()
+	for epoch, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit, kgo.TryCommit} {
+		ok(producer.BeginTransaction())
+		record := must(producer.ProduceSync(ctx, kgo.StringRecord("x")).First())
+		equal("epoch", int(record.ProducerEpoch), epoch)
+		ok(producer.EndTransaction(ctx, end))
+	}
+	equal("state", must(admin.DescribeTransactions(ctx, "franz"))["franz"].State, "CompleteCommit")
 }
 
 func inspect(ctx context.Context, admin *kadm.Client, end int64) {

@@ -4,11 +4,13 @@ import org.apache.kafka.clients.admin.*;
 import org.apache.kafka.clients.consumer.*;
 import org.apache.kafka.clients.producer.*;
 import org.apache.kafka.common.*;
+import org.apache.kafka.common.compress.Compression;
 import org.apache.kafka.common.message.*;
 import org.apache.kafka.common.protocol.Errors;
+import org.apache.kafka.common.record.internal.*;
 import org.apache.kafka.common.errors.RetriableException;
 
-/** Transactions, through the producer and as single requests of the protocol before KIP-890. */
+/** Transactions, through the producer and as single requests, before and after KIP-890. */
 final class Transactions extends Suite {
     private static final String COMMITTED = "isolation.level=read_committed";
     private final TopicPartition first = new TopicPartition("atomic", 0);
@@ -27,6 +29,8 @@ final class Transactions extends Suite {
         epochs();
         requests();
         offsets();
+        renewals();
+        timeouts();
     }
 
     private KafkaProducer<String, String> started(String id) {
@@ -182,7 +186,31 @@ final class Transactions extends Suite {
         String end(int version, boolean commits) throws Exception {
             var request = new EndTxnRequestData().setTransactionalId(id).setProducerId(producer)
                     .setProducerEpoch(epoch).setCommitted(commits);
-            return settled(() -> wire.send(request, version, EndTxnResponseData.class).errorCode());
+            return settled(() -> {
+                var response = wire.send(request, version, EndTxnResponseData.class);
+                if (response.errorCode() == 0 && version >= 5) {
+                    producer = response.producerId();
+                    epoch = response.producerEpoch();
+                }
+                return response.errorCode();
+            });
+        }
+
+        String renew(boolean commits) throws Exception {
+            return end(5, commits) + " " + epoch;
+        }
+
+        String send(int version, TopicPartition to, String value) throws Exception {
+            var record = new SimpleRecord(System.currentTimeMillis(), value.getBytes());
+            return settled(() -> {
+                var data = new ProduceRequestData.PartitionProduceData().setIndex(to.partition())
+                        .setRecords(MemoryRecords.withTransactionalRecords(Compression.NONE, producer, epoch, 0, record));
+                var request = new ProduceRequestData().setTransactionalId(id).setAcks((short) -1).setTimeoutMs(PATIENCE_MS);
+                request.topicData().add(new ProduceRequestData.TopicProduceData().setName(to.topic())
+                        .setPartitionData(List.of(data)));
+                return wire.send(request, version, ProduceResponseData.class)
+                        .responses().iterator().next().partitionResponses().get(0).errorCode();
+            });
         }
     }
 
@@ -269,5 +297,54 @@ final class Transactions extends Suite {
             check("offset of an old epoch", () -> sender.with(0, -1).commitOffset(3, "members", generation, member, 1));
         }
         check("offset of a member of an unknown group", () -> sender.commitOffset(3, "nobody", 1, "other", 1));
+    }
+
+    /** Each transaction has its own epoch. */
+    private void renewals() throws Exception {
+        var to = create("renewed", 1);
+        var sender = new Sender("renewals");
+        check("renew with an unknown id", () -> sender.with(1000, 1).renew(false));
+        check("send with an unknown id", () -> sender.with(1000, 1).send(12, to, "unknown"));
+        sender.init(4, PATIENCE_MS);
+        check("renew by an empty commit", () -> sender.renew(true));
+        check("renew by an empty abort", () -> sender.renew(false));
+        for (boolean commits : new boolean[] {true, false}) {
+            String outcome = commits ? "commit" : "abort";
+            Sender old = sender.with(0, 0);
+            check("renew by " + outcome, () -> String.join(", ", sender.send(12, to, outcome), sender.renew(commits)));
+            check("repeat the " + outcome, () -> old.with(0, 0).renew(commits));
+            check("contradict the " + outcome, () -> old.with(0, 0).renew(!commits));
+            check("late batch after the " + outcome, () -> old.send(12, to, "late"));
+            check("empty commit after the " + outcome, () -> sender.renew(true));
+            check("offset begins a transaction after the " + outcome, () -> String.join(", ",
+                    sender.commitOffset(5, "renewed", -1, "", 5), description(sender.id).state().toString()));
+            check("late requests after the " + outcome, () -> String.join(", ", old.send(12, to, "late"),
+                    old.commitOffset(5, "renewed", -1, "", 9), old.renew(true), old.renew(false)));
+            sender.renew(true);
+            check("empty abort after the " + outcome, () -> sender.renew(false));
+        }
+        check("described epoch", () -> description(sender.id).producerEpoch() - sender.epoch);
+        check("renew as another producer", () -> sender.with(1000, 0).renew(false));
+        check("renew from a future epoch", () -> sender.with(0, 1).renew(false));
+        check("next epoch after a lost renewal", () -> sender.with(0, -1).init(4, PATIENCE_MS));
+        sender.send(12, to, "replaced");
+        var next = new Sender(sender.id);
+        next.init(4, PATIENCE_MS);
+        check("renew after a replacement", () -> sender.renew(true) + ", " + sender.renew(false));
+        next.send(12, to, "last");
+        next.renew(true);
+        check("records of renewed producers", () -> values(to, 2, COMMITTED));
+        check("offset of renewed producers", () -> fetchOffset("renewed", true));
+    }
+
+    private void timeouts() throws Exception {
+        var to = create("overdue", 1);
+        var slow = new Sender("overdue");
+        slow.init(4, 100);
+        slow.send(12, to, "slow");
+        await(() -> description(slow.id).state() == TransactionState.COMPLETE_ABORT);
+        check("send after the timeout", () -> slow.send(12, second, "slow"));
+        check("renew by commit after the timeout", () -> slow.renew(true));
+        check("renew by abort after the timeout", () -> slow.renew(false));
     }
 }

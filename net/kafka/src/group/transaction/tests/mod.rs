@@ -11,7 +11,7 @@ use ringwood_core::id::GroupId;
 use ringwood_net::client::TransactionStep;
 
 use super::Millis;
-use super::state::{Init, State};
+use super::state::{Init, Renewal, State};
 use super::table::Step;
 use crate::group::offsets::{Committed, Partition};
 use crate::group::record::Replay;
@@ -33,6 +33,10 @@ fn init(expected: Option<Producer>, new_id: i64) -> Init {
         origin: 0,
         owner: None,
     }
+}
+
+fn renewal(new_id: i64) -> Renewal {
+    Renewal { new_id, origin: 0 }
 }
 
 /// Someone who commits to `group` without being a member.

@@ -68,7 +68,7 @@ impl Rig {
 
     fn add(&mut self, sender: &Sender, count: usize) -> Result<(), Code> {
         let (logs, connection) = ((0..count as u32).map(GroupId).collect(), self.connection);
-        self.run(|it, now| it.add_to_transaction(sender, connection, &logs, now))
+        self.run(|it, now| it.add_to_transaction(sender, Some(connection), &logs, now))
     }
 
     fn add_offsets(
@@ -82,6 +82,14 @@ impl Rig {
     fn end(&mut self, sender: &Sender, commits: bool) -> Result<(), Code> {
         let connection = self.connection;
         self.run(|it, now| it.end_transaction(sender, connection, commits, now))
+    }
+
+    /// EndTxn 5.
+    fn renew(&mut self, sender: &Sender, commits: bool) -> Result<Sender, Code> {
+        let renewal = renewal(self.log.len() as i64);
+        let producer = self.run(|it, now| it.end_and_renew(sender, commits, renewal, now))?;
+        let id = sender.id.clone();
+        Ok(Sender { id, producer })
     }
 
     /// A producer with an open transaction.
@@ -135,6 +143,48 @@ fn the_last_epoch_is_followed_by_a_new_producer_id_also_on_a_retry() {
     rig.groups = load(&rig.log);
     assert_eq!(rig.init("a", Some(&old)).unwrap().producer, new);
     assert_eq!(rig.add(&old, 1), Err(Code::InvalidProducerIdMapping));
+}
+
+#[test]
+fn a_transaction_in_the_last_epoch_ends_under_its_own_producer_id_also_after_a_takeover() {
+    let mut rig = Rig::new();
+    let old = rig.at_last_epoch("a");
+    rig.add(&old, 1).unwrap();
+    let new = (rig.groups).end_and_renew(&old, true, renewal(77), rig.now);
+    assert_eq!(new, Ok(Producer { id: 77, epoch: 0 }));
+    rig.write();
+    rig.groups = load(&rig.log);
+    let steps = rig.groups.transactions.steps.iter();
+    let steps = Vec::from_iter(steps.map(|it| (it.kind, it.producer)));
+    assert_eq!(steps, [(TransactionStep::Commit, old.producer)]);
+    for _ in 0..2 {
+        assert_eq!(rig.renew(&old, true).map(|it| it.producer), new);
+    }
+    assert_eq!(rig.add(&old, 1), Err(Code::InvalidProducerIdMapping));
+}
+
+#[test]
+fn an_abort_lets_a_producer_go_on_after_a_timeout_but_not_after_a_replacement_or_a_restore() {
+    let mut rig = Rig::new();
+    let slow = rig.begin("a");
+    rig.pass(Millis::from(TIMEOUT));
+    assert_eq!(rig.renew(&slow, true).err(), Some(Code::ProducerFenced));
+    let next = rig.renew(&slow, false).unwrap();
+    assert_eq!(rig.add(&slow, 1), Err(Code::ProducerFenced));
+    rig.add(&next, 1).unwrap();
+
+    let unused = rig.renew(&next, true).unwrap();
+    let replacement = rig.begin("a");
+    assert_eq!(rig.renew(&next, true).unwrap().producer, next.producer);
+    assert_eq!(rig.renew(&unused, false).err(), Some(Code::ProducerFenced));
+
+    rig.groups.retire_producers(1);
+    let restored = Renewal {
+        new_id: 9,
+        origin: 1,
+    };
+    let result = rig.run(|it, now| it.end_and_renew(&replacement, false, restored, now));
+    assert_eq!(result, Err(Code::ProducerFenced));
 }
 
 #[test]

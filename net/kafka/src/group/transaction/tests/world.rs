@@ -3,7 +3,8 @@
 //! Each transactional id copies numbered inputs to some partitions, and commits its position in the
 //! same transaction. Messages are lost, repeated and delayed without bound. A coordinator may be
 //! replaced after any event, also within a batch of records, and runs on until its next append.
-//! Producers are replaced too, and run on until they are fenced.
+//! Producers are replaced too, and run on until they are fenced. Half of them speak KIP-890, and may abort
+//! while a request is still on its way.
 
 use fastrand::Rng;
 
@@ -39,12 +40,15 @@ enum Request {
     FetchOffset,
     Add(BTreeSet<GroupId>),
     Produce(GroupId),
+    /// Produce 12, which continues as a `Produce` once the coordinator has added the log.
+    AddAndProduce(GroupId),
     CommitOffset(i64),
     End(bool),
 }
 
 struct Client {
     sender: Sender,
+    speaks_890: bool,
     /// The requests that it still has to make. It has stopped if there are none.
     plan: Vec<Request>,
     attempt: usize,
@@ -189,6 +193,7 @@ impl World {
         let connection = self.next_number();
         self.clients.push(Client {
             sender: Sender { id, producer },
+            speaks_890: self.random.bool(),
             plan: vec![Request::Init(None)],
             attempt: usize::MAX,
             coordinator: self.token,
@@ -341,7 +346,9 @@ impl World {
         let done = |result: Result<(), Code>| result.map(|()| (sender.producer, 0));
         let client = &self.clients[call.client];
         // Nothing stops these from joining a later transaction of the same epoch; see docs/use/kafka.md.
+        let speaks_890 = client.speaks_890;
         if matches!(call.request, Request::Produce(_) | Request::CommitOffset(_))
+            && !speaks_890
             && client.sender.producer == sender.producer
             && client.attempt != call.attempt
         {
@@ -362,10 +369,31 @@ impl World {
             Request::FetchOffset => {
                 stable_offset(groups, &sender.id).map(|it| (sender.producer, it))
             }
-            Request::Add(logs) => done(groups.add_to_transaction(sender, connection, logs, now)),
+            Request::Add(logs) => {
+                done(groups.add_to_transaction(sender, Some(connection), logs, now))
+            }
+            Request::AddAndProduce(log) => {
+                let added = groups.add_to_transaction(sender, None, &[*log].into(), now);
+                if added.is_ok() {
+                    let request = Request::Produce(*log);
+                    return self.send(Message::Call(Call { request, ..call }));
+                }
+                done(added)
+            }
             Request::CommitOffset(offset) => {
                 let (caller, commits) = (outsider(&sender.id), commits(*offset));
-                done(groups.add_transaction_offsets(sender, &caller, &commits, now))
+                let begun = match speaks_890 {
+                    true => groups.add_to_transaction(sender, None, &BTreeSet::new(), now),
+                    false => Ok(()),
+                };
+                done(
+                    begun.and_then(|()| {
+                        groups.add_transaction_offsets(sender, &caller, &commits, now)
+                    }),
+                )
+            }
+            Request::End(commits) if speaks_890 => {
+                (groups.end_and_renew(sender, *commits, renewal(new_id), now)).map(|it| (it, 0))
             }
             Request::End(commits) => {
                 done(groups.end_transaction(sender, connection, *commits, now))
@@ -422,12 +450,20 @@ impl World {
                 let tokens = Vec::from_iter(self.coordinators.keys().copied());
                 client.coordinator = self.random.choice(tokens).unwrap();
                 client.connection = number;
+                let is_in_transaction = matches!(
+                    call.request,
+                    Request::AddAndProduce(_) | Request::Produce(_) | Request::CommitOffset(_)
+                );
+                if client.speaks_890 && is_in_transaction && self.random.bool() {
+                    client.plan = vec![Request::End(false)];
+                }
             }
             (Request::Init(_), Ok((producer, _))) => {
                 (client.sender.producer, client.plan) = (producer, vec![Request::FetchOffset]);
             }
             (Request::FetchOffset, Ok((_, input))) => self.begin(call.client, input),
-            (Request::End(commits), Ok(_)) => {
+            (Request::End(commits), Ok((next, _))) => {
+                client.sender.producer = next;
                 let attempt = &mut self.attempts[call.attempt];
                 attempt.outcome = Some(*commits);
                 let input = attempt.input + i64::from(*commits);
@@ -460,8 +496,12 @@ impl World {
         for _ in 0..random.u8(1..3) {
             let added = (0..random.u8(..3)).map(|_| GroupId(random.u32(..LOG_COUNT as u32)));
             let added = &BTreeSet::from_iter(added) - &logs;
-            client.plan.push(Request::Add(added.clone()));
-            (client.plan).extend(added.iter().copied().map(Request::Produce));
+            if client.speaks_890 {
+                (client.plan).extend(added.iter().copied().map(Request::AddAndProduce));
+            } else {
+                client.plan.push(Request::Add(added.clone()));
+                (client.plan).extend(added.iter().copied().map(Request::Produce));
+            }
             logs.extend(added);
         }
         client.plan.push(Request::CommitOffset(input + 1));

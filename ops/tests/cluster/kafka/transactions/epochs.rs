@@ -1,0 +1,144 @@
+//! An epoch for each transaction (KIP-890).
+
+use kafka_protocol::messages::ApiVersionsRequest;
+
+use super::*;
+
+impl Producer {
+    /// Writes to every partition in one request, to the listener of `node`.
+    fn write(&self, brokers: &Brokers, node: &str, value: &'static str) -> Result<(), Code> {
+        let record = Record {
+            transactional: true,
+            producer_id: self.producer,
+            producer_epoch: self.epoch,
+            sequence: 0,
+            ..record(value)
+        };
+        let mut request = produce("t", 0, record).with_transactional_id(Some(text(self.id)));
+        let partitions = &mut request.topic_data[0].partition_data;
+        *partitions = Vec::from(PARTITIONS.map(|it| partitions[0].clone().with_index(it)));
+        let (mut raw, mut code) = (brokers.connect(node), None);
+        eventually("the batches get a final answer", || {
+            let response = raw.call(12, &request).responses.remove(0);
+            let codes = response.partition_responses.iter().map(|it| it.error_code);
+            code = codes.filter_map(Code::try_from_code).next();
+            !code.is_some_and(|it| it.is_retriable())
+        });
+        code.map_or(Ok(()), Err)
+    }
+
+    /// Returns the producer of the next transaction.
+    fn renew(&self, brokers: &Brokers, commits: bool) -> Result<Self, Code> {
+        let request = self.end_request(commits);
+        let (coordinator, response) = brokers.ask(5, &request, |it| it.error_code)?;
+        Ok(Self {
+            id: self.id,
+            producer: response.producer_id.0,
+            epoch: response.producer_epoch,
+            sequence: 0,
+            coordinator,
+        })
+    }
+}
+
+#[test]
+fn late_requests_do_not_join_the_next_transaction_at_any_listener_or_after_a_takeover() {
+    let mut brokers = start();
+    let first = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
+    // The producer gives up before any of its requests has arrived.
+    let second = first.renew(&brokers, false).unwrap();
+    for node in ["n1", "n2", "n3"] {
+        second.write(&brokers, node, "second").unwrap();
+        let late = first.write(&brokers, node, "late");
+        assert_eq!(late, Err(Code::InvalidProducerEpoch));
+    }
+    let late = first.commit_offset(&brokers, 5, 9);
+    assert_eq!(late, Err(Code::InvalidProducerEpoch));
+    let late = first.renew(&brokers, false).err();
+    assert_eq!(late, Some(Code::ProducerFenced));
+    let third = second.renew(&brokers, true).unwrap();
+
+    brokers.fleet.kill(&third.coordinator);
+    assert_eq!(second.renew(&brokers, true).unwrap().epoch, third.epoch);
+    third.commit_offset(&brokers, 5, 3).unwrap();
+    for node in brokers.fleet.running.keys() {
+        third.write(&brokers, node, "third").unwrap();
+    }
+    third.renew(&brokers, true).unwrap();
+    brokers.assert_committed("second third");
+    assert_eq!(brokers.stable_offset(), 3);
+}
+
+#[test]
+fn a_producer_gets_a_new_id_when_its_epochs_run_out_in_either_protocol() {
+    let mut brokers = Brokers::start(1, "");
+    brokers.connect("n1").create("t", 3, 1, &[]);
+    let [mut new, mut old] = ["new", "old"].map(|id| Producer::new(&brokers, id, LONG_TIMEOUT_MS));
+    (new.epoch, old.epoch) = (i16::MAX - 1, i16::MAX - 1);
+    let tokens = brokers.fleet.column("lease list", "leases", "token");
+    let token = tokens.last().unwrap().as_str().unwrap();
+    let records = brokers.fleet.run("read __kafka_groups");
+    let records = records.replace("\"epoch\":0", "\"epoch\":32766");
+    (brokers.fleet).feed(&format!("append __kafka_groups --fence {token}"), &records);
+    brokers.restart_all();
+
+    new.write(&brokers, "n1", "last").unwrap();
+    let next = new.renew(&brokers, true).unwrap();
+    assert!(next.producer != new.producer && next.epoch == 0);
+    assert_eq!(new.renew(&brokers, true).unwrap().producer, next.producer);
+    next.write(&brokers, "n1", "first").unwrap();
+    let late = new.commit_offset(&brokers, 5, 9);
+    assert_eq!(late, Err(Code::InvalidProducerIdMapping));
+    next.renew(&brokers, true).unwrap();
+
+    old.begin(&brokers, "aborted", 9);
+    let mut next = Producer::new(&brokers, "old", LONG_TIMEOUT_MS);
+    assert!(next.producer != old.producer && next.epoch == 0);
+    assert_eq!(old.send(&brokers, "late"), Err(Code::InvalidProducerEpoch));
+    next.begin(&brokers, "old", 1);
+    next.end(&brokers, true).unwrap();
+    brokers.assert_committed("last first old");
+}
+
+#[test]
+fn the_feature_waits_for_the_upgrade_of_the_cluster() {
+    let Some(released) = crate::compat::release("0.1.2") else {
+        return;
+    };
+    let mut brokers = Brokers {
+        fleet: Fleet::init_with(&released, 1, "--logs t-0,t-1,t-2"),
+        addresses: BTreeMap::new(),
+        serve_args: String::new(),
+    };
+    let restart = |brokers: &mut Brokers, binary: &str| {
+        (brokers.fleet.binary, _) = (
+            binary.into(),
+            brokers.fleet.running.remove("n1").map(|it| it.end()),
+        );
+        brokers.serve("n1");
+        brokers.fleet.await_health();
+    };
+    let features = |brokers: &Brokers| {
+        let response = brokers
+            .connect("n1")
+            .call(3, &ApiVersionsRequest::default());
+        let all = response.finalized_features.into_iter();
+        Vec::from_iter(all.map(|it| format!("{}={}", it.name, it.max_version_level)))
+    };
+    restart(&mut brokers, &released);
+    restart(&mut brokers, CURRENT);
+    assert!(features(&brokers).is_empty());
+    let mut producer = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
+    producer.begin(&brokers, "kept", 1);
+    assert_eq!(producer.renew(&brokers, true).unwrap().epoch, -1);
+
+    restart(&mut brokers, &released);
+    producer.begin(&brokers, "open", 2);
+    restart(&mut brokers, CURRENT);
+    brokers.fleet.run("cluster upgrade --yes");
+    eventually("the feature is announced", || {
+        features(&brokers).contains(&"transaction.version=2".into())
+    });
+    assert_eq!(producer.renew(&brokers, true).unwrap().epoch, 1);
+    brokers.assert_committed("kept open");
+}
