@@ -21,7 +21,7 @@ from typing import Any
 
 import report
 from clusters import Cluster, Failure, Tools, start_kafka, start_ringwood
-from loads import CLIENTS, LOADS, Sample
+from loads import CLIENTS, KILLING, LOADS, Sample
 from runner import Runner
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -51,7 +51,7 @@ def parse() -> argparse.Namespace:
     add("--jars", "Kafka's libraries", ROOT / "target/kafka-clients/jars", type=Path, metavar="DIR")
     add("--dir", "for temporary data, on the disk to measure", "/var/tmp")
     add("--port", "the first of 12 ports", 19400, type=int)
-    add("--loads", "the loads to run", list(LOADS), nargs="+", choices=LOADS)
+    add("--loads", "the loads to run", [it for it in LOADS if it not in KILLING], nargs="+", choices=LOADS)
     add("--clients", "what makes the loads", list(CLIENTS), nargs="+", choices=CLIENTS)
     add("--warm-up", "no further warm-up pass starts after this time", 900, type=float, metavar="SECONDS")
     add("--rounds", "how often each system runs each load", 5, type=int, choices=range(1, 100), metavar="N")

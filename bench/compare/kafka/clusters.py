@@ -5,7 +5,7 @@ import socket
 import subprocess
 import time
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 # The collector and heap of kafka-server-start.sh.
@@ -59,8 +59,31 @@ def drop_page_cache(folder: Path) -> None:
 
 @dataclass
 class Cluster:
+    """Three servers, which end with `stack`."""
+
+    stack: ExitStack
     bootstrap: str
-    procs: list[Path]
+    commands: list[list[str]]
+    log: Path
+    servers: dict[int, subprocess.Popen[bytes]] = field(default_factory=dict)
+
+    def start(self) -> None:
+        """Starts the servers that do not run, and waits until all listen."""
+        for number, command in enumerate(self.commands):
+            if number not in self.servers or self.servers[number].poll() is not None:
+                with self.log.open("a") as output:
+                    server = self.stack.enter_context(subprocess.Popen(command, stdout=output, stderr=output))
+                self.stack.callback(server.kill)
+                self.servers[number] = server
+        deadline = time.monotonic() + START_TIMEOUT_S
+        while not all(listens(int(it.rpartition(":")[2])) for it in self.bootstrap.split(",")):
+            if time.monotonic() > deadline or any(it.poll() is not None for it in self.servers.values()):
+                raise Failure(f"{self.commands[0][0]} did not start:\n{self.log.read_text()}")
+            time.sleep(0.2)
+
+    @property
+    def procs(self) -> list[Path]:
+        return [Path(f"/proc/{it.pid}") for it in self.servers.values()]
 
     def cpu_seconds(self) -> float:
         return sum(map(cpu_seconds, self.procs))
@@ -101,18 +124,9 @@ def listens(port: int) -> bool:
 
 
 def serve(stack: ExitStack, home: Path, brokers: list[str], commands: list[list[str]]) -> Cluster:
-    """Starts three servers, which end with `stack`, and waits until they listen."""
-    log = home / f"{brokers[0]}.log"
-    with log.open("w") as output:
-        servers = [stack.enter_context(subprocess.Popen(it, stdout=output, stderr=output)) for it in commands]
-    for server in servers:
-        stack.callback(server.kill)
-    deadline = time.monotonic() + START_TIMEOUT_S
-    while not all(listens(int(it.rpartition(":")[2])) for it in brokers):
-        if time.monotonic() > deadline or any(it.poll() is not None for it in servers):
-            raise Failure(f"{commands[0][0]} did not start:\n{log.read_text()}")
-        time.sleep(0.2)
-    return Cluster(",".join(brokers), [Path(f"/proc/{it.pid}") for it in servers])
+    cluster = Cluster(stack, ",".join(brokers), commands, home / f"{brokers[0]}.log")
+    cluster.start()
+    return cluster
 
 
 def start_ringwood(stack: ExitStack, home: Path, port: int, binary: str, shards: int, flags: list[str]) -> Cluster:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 CLIENTS = {"bench": "ringwood bench --kafka", "tools": "Kafka's Java tools"}
+HEADINGS = CLIENTS | {"raw": "a client that retries at once"}
 SYSTEMS = {"ringwood": "Ringwood", "kafka": "Kafka", "kafka-flush": "Kafka, flush.messages=1"}
 
 
@@ -19,7 +20,9 @@ class Load(NamedTuple):
     settings: str = ""
     # The title of a second measurement.
     second_title: str = ""
-    kind: Literal["produce", "latency", "follow", "catch-up", "compacted"] = "produce"
+    kind: Literal[
+        "produce", "latency", "follow", "catch-up", "compacted", "transactions", "failover", "takeover"
+    ] = "produce"
     # It takes long to set up and runs no further code, so the warm-up and `flush.messages=1` leave it out.
     is_long: bool = False
 
@@ -42,7 +45,12 @@ LOADS = {
         "produce 256 B, 1,000 partitions", 1000, 256, SMALL, "", "consume 256 B, 1,000 partitions", is_long=True
     ),
     "compacted": Load("consume a compacted topic", 6, 256, "", "batch.size=65536", kind="compacted", is_long=True),
+    "transactions": Load("transactions, 1 producer", 6, 256, "", "", "transactions, 16 producers", "transactions"),
+    "failover": Load("longest gap in offset commits", 6, 256, "", "", "longest gap in transactions", "failover", True),
+    "takeover": Load("gap in commits, 50 MiB of groups", 100, 256, "", kind="takeover", is_long=True),
 }
+# These kill servers, and a JVM that starts again is cold. So they run only on request.
+KILLING = ["failover", "takeover"]
 
 
 @dataclass

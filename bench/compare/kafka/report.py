@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from statistics import median
 
-from loads import CLIENTS, SYSTEMS, Sample
+from loads import HEADINGS, SYSTEMS, Sample
 
 METRICS = {
     "value": "records/s, or ms",
@@ -54,7 +54,7 @@ def text(rows: list[Row]) -> str:
     for row in rows:
         if heading != (row.metric, row.client):
             heading = (row.metric, row.client)
-            lines += ["", f"{METRICS[row.metric]}; {CLIENTS[row.client]}"]
+            lines += ["", f"{METRICS[row.metric]}; {HEADINGS[row.client]}"]
             lines.append(line("", ["Ringwood", "Kafka", "ratio", "with flush", "ratio", "spread"]))
         cells = [number(row.medians["ringwood"])]
         for system in ("kafka", "kafka-flush"):
@@ -72,7 +72,7 @@ def svg(rows: list[Row], caption: str) -> str:
     left, column_width, bar_width, group_height = 230, 350, 180, 56
     rows = [row for row in rows if row.metric == "value"]
     titles, clients = list(dict.fromkeys(row.title for row in rows)), sorted({row.client for row in rows})
-    width, height = left + column_width * 2, 90 + group_height * len(titles)
+    width, height = left + column_width * max(2, len(clients)), 90 + group_height * len(titles)
     parts = [f'<rect width="{width}" height="{height}" rx="6" fill="#fff"/>']
 
     def label(x: float, y: float, words: str, weight: str = "normal") -> None:
@@ -86,7 +86,7 @@ def svg(rows: list[Row], caption: str) -> str:
         bar(left + 210 * index, 14, 12, system)
         label(left + 210 * index + 18, 24, name)
     for index, client in enumerate(clients):
-        label(left + column_width * index, 52, CLIENTS[client], "bold")
+        label(left + column_width * index, 52, HEADINGS[client], "bold")
     for row in rows:
         x, y = left + column_width * clients.index(row.client), 64 + group_height * titles.index(row.title)
         if row.client == clients[0]:

@@ -4,13 +4,14 @@ import random
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 import generators
 from clusters import Cluster, Failure, Tools, device_bytes_written, drop_page_cache
+from commits import Committer
 from generators import Topic, milliseconds, results
 from loads import LOADS, Sample, payload_line
 
@@ -21,6 +22,9 @@ KEY_COUNT = 500_000
 # Records per second of the producer beside a catch-up.
 LIVE_RATE = 30_000
 COMPACTION_TIMEOUT_S = 180
+TRANSACTIONAL_PRODUCER_COUNT = 16
+# With offsets for 100 partitions each, they take 50 MiB of a Ringwood coordinator's memory.
+STORED_GROUP_COUNT = 2400
 
 
 class Runner:
@@ -42,7 +46,8 @@ class Runner:
             return []
         kinds = {
             "produce": self.produce_then_consume, "latency": self.latency, "follow": self.follow,
-            "catch-up": self.catch_up, "compacted": self.compacted,
+            "catch-up": self.catch_up, "compacted": self.compacted, "transactions": self.transactions,
+            "failover": self.failover, "takeover": self.takeover,
         }
         samples: list[Sample] = []
         try:
@@ -194,3 +199,46 @@ class Runner:
             count = int(self.tools.run(topic.tool("Count")).split()[-1])
             for client in self.clients:
                 yield self.measure(client, self.load.title, partial(self.consume, client, topic, count), writes=False)
+
+    def transactions(self) -> Iterator[Sample]:
+        """A transaction has a record in each of two partitions, and counts as one record."""
+
+        def work(topic: Topic, producer_count: int) -> tuple[int, float]:
+            tool = topic.tool("Transact", f"--producers {producer_count} --seconds {self.seconds}")
+            return results(generators.COORDINATED, self.tools.run(tool))[-1]
+
+        with self.topic() as topic:
+            for title, count in (self.load.title, 1), (self.load.second_title, TRANSACTIONAL_PRODUCER_COUNT):
+                yield self.measure("tools", title, partial(work, topic, count), writes=True)
+
+    def failover(self) -> Iterator[Sample]:
+        with self.topic() as topic:
+            for title, name in (self.load.title, "CommitGap"), (self.load.second_title, "TransactionGap"):
+                pids = ",".join(str(it.pid) for it in self.cluster.servers.values())
+                try:
+                    output = self.tools.run(topic.tool(name, f"--pids {pids} --seconds {self.seconds}"))
+                finally:
+                    self.restart(topic)
+                gap = results(generators.COORDINATED, output)[-1][1]
+                yield Sample(self.system, "tools", title, gap, True, None, None, None)
+
+    def takeover(self) -> Iterator[Sample]:
+        """Kafka spreads the groups over its brokers, so the load would not be the same."""
+        if self.system != "ringwood":
+            return
+        with self.topic() as topic, ExitStack() as stack:
+            committer = Committer(stack, self.cluster, topic.name)
+            for number in range(STORED_GROUP_COUNT):
+                committer.commit(f"stored-{number}", self.load.partitions, 0)
+            self.cluster.settle(20)
+            try:
+                gap = committer.longest_gap_ms()
+            finally:
+                self.restart(topic)
+            yield Sample(self.system, "raw", self.load.title, gap, True, None, None, None)
+
+    def restart(self, topic: Topic) -> None:
+        """Starts a killed server again, and waits until it has caught up."""
+        self.cluster.start()
+        self.tools.run(topic.tool("AwaitReplicas"))
+        self.cluster.settle(20)
