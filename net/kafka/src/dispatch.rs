@@ -44,7 +44,8 @@ pub(crate) fn is_change(key: ApiKey) -> bool {
     )
 }
 
-/// A version that is too new gets an error in version 0, and the client picks another from the list.
+/// A version that is too new gets an error in version 0, and the client picks another. It gets no
+/// other API then, or franz-go would not ask again, and so miss the features.
 pub(crate) fn api_versions(header: &Header, level: Level) -> Option<Frame> {
     let (mut response, mut header) = (features(level), header.clone());
     for (key, min, max) in versions() {
@@ -54,6 +55,8 @@ pub(crate) fn api_versions(header: &Header, level: Level) -> Option<Frame> {
             .push(api.with_min_version(min).with_max_version(max));
         if key == ApiKey::ApiVersions && !(min..=max).contains(&header.version) {
             (response.error_code, header.version) = (Code::UnsupportedVersion.code(), 0);
+            response.api_keys.retain(|it| it.api_key == key as i16);
+            return encode(&header, response);
         }
     }
     encode(&header, response)

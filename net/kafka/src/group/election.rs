@@ -101,6 +101,9 @@ impl Broker {
 
     async fn take_over(&self) -> Option<Lease> {
         let mut holders = self.client.observe(COORDINATOR_LEASE);
+        if self.client.log_id(LOG).is_none() {
+            self.refresh().await;
+        }
         // A leader that has been replaced learns of it through this read, which needs a quorum.
         self.client.end_offset(LOG).await.ok()?;
         let mut holder = holders.next().await.ok()?;

@@ -267,7 +267,10 @@ impl Transaction {
             // It has been replaced, and stays fenced.
             return Ok(producer);
         }
-        if is_own && self.is_fenced && !commits && self.origin == renewal.origin {
+        if is_own && self.is_fenced && self.origin == renewal.origin {
+            if commits {
+                return Err(Code::InvalidTxnState);
+            }
             // It now knows that its transaction was aborted.
             self.is_fenced = false;
         } else {

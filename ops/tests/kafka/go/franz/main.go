@@ -100,6 +100,8 @@ func consume(ctx context.Context, first int) {
 func transact(ctx context.Context, admin *kadm.Client) {
 	producer := connect(kgo.TransactionalID("franz"), kgo.DefaultProduceTopic(topic))
 	defer producer.Close()
+	// It learns of the feature from a broker.
+	ok(producer.Ping(ctx))
 	for epoch, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit, kgo.TryCommit} {
 		ok(producer.BeginTransaction())
 		record := must(producer.ProduceSync(ctx, kgo.StringRecord("x")).First())

@@ -168,7 +168,7 @@ fn an_abort_lets_a_producer_go_on_after_a_timeout_but_not_after_a_replacement_or
     let mut rig = Rig::new();
     let slow = rig.begin("a");
     rig.pass(Millis::from(TIMEOUT));
-    assert_eq!(rig.renew(&slow, true).err(), Some(Code::ProducerFenced));
+    assert_eq!(rig.renew(&slow, true).err(), Some(Code::InvalidTxnState));
     let next = rig.renew(&slow, false).unwrap();
     assert_eq!(rig.add(&slow, 1), Err(Code::ProducerFenced));
     rig.add(&next, 1).unwrap();
