@@ -15,16 +15,17 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use ringwood_core::id::NodeId;
-use ringwood_core::topology::{Log, Topology};
+use ringwood_core::topology::{KAFKA_GROUPS_LOG, Level, Log, Topology};
 use ringwood_net::client::admin::LogOptions;
 use ringwood_net::security::Right;
+use tokio::time::timeout;
 
 use crate::access::User;
 use crate::names::{check_topic, check_vacant, log_name, partition_of};
 use crate::survey::{View, broker_id, is_in_sync, is_up, lacks_quorum};
 use crate::wire::request::{Metadata, TopicRef};
 use crate::wire::{Code, Error, status, text};
-use crate::{Broker, epochs};
+use crate::{Broker, CATALOG_TIMEOUT, epochs};
 
 /// How long FindCoordinator waits for a new coordinator. librdkafka may not ask again for a second.
 const SUCCESSOR_WAIT: Duration = Duration::from_millis(500);
@@ -197,6 +198,27 @@ impl Broker {
             .with_brokers(brokers.collect())
     }
 
+    /// Waits a while for a coordinator that is not about to be replaced. librdkafka reports an error to its
+    /// program if the coordinator has moved before it fetches the first offsets.
+    async fn await_coordinator(&self) -> View {
+        let follows_leader = self.topology().level >= Level::V3;
+        if follows_leader && self.client.log_id(KAFKA_GROUPS_LOG).is_none() {
+            let create = (self.client).create_logs([KAFKA_GROUPS_LOG], LogOptions::default());
+            let _ = timeout(CATALOG_TIMEOUT, create).await;
+            self.refresh().await;
+        }
+        let start = Instant::now();
+        loop {
+            let view = self.view().await;
+            let leader = (view.status.logs.get(KAFKA_GROUPS_LOG)).and_then(|it| it.leader);
+            let stays = |it| leader == view.coordinator || !view.brokers.contains_key(&it);
+            let is_settled = !follows_leader || leader.is_some_and(stays);
+            if is_settled && view.coordinator().is_some() || start.elapsed() > SUCCESSOR_WAIT {
+                return view;
+            }
+        }
+    }
+
     pub(crate) async fn find_coordinator(
         &self,
         peer: IpAddr,
@@ -212,11 +234,10 @@ impl Broker {
                 "only groups and transactions have a coordinator",
             )),
         };
-        let (mut view, start) = (self.view().await, Instant::now());
-        while is_served.is_ok() && view.coordinator().is_none() && start.elapsed() < SUCCESSOR_WAIT
-        {
-            view = self.view().await;
-        }
+        let view = match is_served {
+            Ok(()) => self.await_coordinator().await,
+            Err(_) => self.view().await,
+        };
         let found = view.coordinator();
         let found = is_served.and(found.ok_or(Code::CoordinatorNotAvailable.into()));
         let mut it = Coordinator::default().with_node_id(NO_BROKER).with_port(-1);
