@@ -161,7 +161,7 @@ class Tools:
 
     def __init__(self, stack: ExitStack, jars: Path) -> None:
         command = ["java", "-cp", f"{jars}/*", *JVM_FLAGS, "-Xmx512M", str(Path(__file__).with_name("Tools.java"))]
-        pipe = subprocess.PIPE
+        self.jars, pipe = jars, subprocess.PIPE
         self.java = stack.enter_context(
             subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, text=True)
         )

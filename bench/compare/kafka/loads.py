@@ -21,7 +21,7 @@ class Load(NamedTuple):
     # The title of a second measurement.
     second_title: str = ""
     kind: Literal[
-        "produce", "latency", "follow", "catch-up", "compacted", "transactions", "failover", "takeover"
+        "produce", "latency", "follow", "catch-up", "compacted", "transactions", "failover", "takeover", "join"
     ] = "produce"
     # It takes long to set up and runs no further code, so the warm-up and `flush.messages=1` leave it out.
     is_long: bool = False
@@ -48,6 +48,7 @@ LOADS = {
     "transactions": Load("transactions, 1 producer", 6, 256, "", "", "transactions, 16 producers", "transactions"),
     "failover": Load("longest gap in offset commits", 6, 256, "", "", "longest gap in transactions", "failover", True),
     "takeover": Load("gap in commits, 50 MiB of groups", 100, 256, "", kind="takeover", is_long=True),
+    "join": Load("a 101st member joins", 1000, 256, "", "", "longest pause of those that stay", "join", True),
 }
 # These kill servers, and a JVM that starts again is cold. So they run only on request.
 KILLING = ["failover", "takeover"]

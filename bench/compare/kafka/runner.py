@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 import generators
-from clusters import Cluster, Failure, Tools, device_bytes_written, drop_page_cache
+from clusters import Cluster, Failure, Tools, device_bytes_written, drop_page_cache, run
 from commits import Committer
 from generators import Topic, milliseconds, results
 from loads import LOADS, Sample, payload_line
@@ -47,7 +47,7 @@ class Runner:
         kinds = {
             "produce": self.produce_then_consume, "latency": self.latency, "follow": self.follow,
             "catch-up": self.catch_up, "compacted": self.compacted, "transactions": self.transactions,
-            "failover": self.failover, "takeover": self.takeover,
+            "failover": self.failover, "takeover": self.takeover, "join": self.join,
         }
         samples: list[Sample] = []
         try:
@@ -236,6 +236,14 @@ class Runner:
             finally:
                 self.restart(topic)
             yield Sample(self.system, "raw", self.load.title, gap, True, None, None, None)
+
+    def join(self) -> Iterator[Sample]:
+        """Its hundred consumers get a JVM of their own."""
+        with self.topic() as topic:
+            source = str(Path(__file__).with_name("Join.java"))
+            output = run(["java", "-cp", f"{self.tools.jars}/*", source, self.cluster.bootstrap, topic.name])
+            for title, value in zip((self.load.title, self.load.second_title), output.split(), strict=True):
+                yield Sample(self.system, "tools", title, float(value), True, None, None, None)
 
     def restart(self, topic: Topic) -> None:
         """Starts a killed server again, and waits until it has caught up."""

@@ -382,6 +382,7 @@ fn has_small_reply(key: ApiKey) -> bool {
     matches!(
         key,
         ApiKey::Heartbeat
+            | ApiKey::ConsumerGroupHeartbeat
             | ApiKey::OffsetCommit
             | ApiKey::LeaveGroup
             | ApiKey::FindCoordinator

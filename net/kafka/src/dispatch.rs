@@ -17,7 +17,7 @@ use ringwood_core::catalog::access::Principal;
 use ringwood_core::topology::Level;
 
 use crate::access::User;
-use crate::wire::request::{Header, Query, versions};
+use crate::wire::request::{Header, Query, STREAMS_HEARTBEAT, versions};
 use crate::wire::{Code, Frame, encode, legacy, text};
 use crate::{Broker, produce};
 
@@ -59,6 +59,7 @@ pub(crate) fn api_versions(header: &Header, level: Level) -> Option<Frame> {
             return encode(&header, response);
         }
     }
+    (response.api_keys).push(ApiVersion::default().with_api_key(STREAMS_HEARTBEAT));
     encode(&header, response)
 }
 

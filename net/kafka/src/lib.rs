@@ -62,7 +62,7 @@ pub mod topic;
 mod topics;
 mod wire;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -81,7 +81,7 @@ use tokio::sync::{mpsc, watch};
 
 #[doc(hidden)]
 pub use self::group::edit::{EditError, GroupEdit, Seek, edit_group};
-pub use self::group::report::{ConsumerGroup, PartitionOffset, consumer_groups};
+pub use self::group::report::{ConsumerGroup, GroupMember, PartitionOffset, consumer_groups};
 #[doc(hidden)]
 pub use self::group::transaction::decided::{Decided, Decision, decided};
 pub use self::scram::set_password;
@@ -120,6 +120,7 @@ struct Settings {
     auto_create: bool,
     partitions: u16,
     initial_rebalance_delay: Duration,
+    session_timeout: Duration,
     offset_retention: Option<Duration>,
     transaction_timeout_max: Duration,
     group_memory: usize,
@@ -146,6 +147,10 @@ pub struct Counters {
     pub viewed: AtomicU64,
     /// The bytes that it has read from this node's followers.
     pub follower_bytes: AtomicU64,
+    /// The heartbeats of the `consumer` protocol, by result. Those of share and streams groups are refused.
+    pub heartbeats: AtomicU64,
+    pub fenced_heartbeats: AtomicU64,
+    pub refused_heartbeats: AtomicU64,
     /// The partitions for which it has sent a client to the leader, and to a replica in its rack.
     pub leader_hints: AtomicU64,
     pub rack_hints: AtomicU64,
@@ -204,6 +209,7 @@ struct Broker {
     survey: survey::Survey,
     refresh_failed_at: Cell<Option<Instant>>,
     deletions_seen: Cell<u64>,
+    topics: RefCell<group::Topics>,
     tails: tails::Tails,
     coordinator: group::Coordinator,
 }
@@ -230,6 +236,7 @@ impl Broker {
             survey: survey::Survey::default(),
             refresh_failed_at: Cell::new(None),
             deletions_seen: Cell::new(0),
+            topics: RefCell::default(),
             coordinator: group::Coordinator::default(),
             client,
         }
@@ -273,6 +280,7 @@ impl Listener {
             auto_create: false,
             partitions: 1,
             initial_rebalance_delay: Duration::from_secs(3),
+            session_timeout: Duration::from_secs(45),
             offset_retention: None,
             transaction_timeout_max: Duration::from_secs(15 * 60),
             group_memory: group::GROUP_STATE_MAX,
@@ -317,6 +325,14 @@ impl ListenerBuilder {
     /// is 3 s, as in Kafka.
     pub fn initial_rebalance_delay(mut self, delay: Duration) -> Self {
         self.settings.initial_rebalance_delay = delay;
+        self
+    }
+
+    /// How long a consumer with `group.protocol=consumer` keeps its partitions without a heartbeat, from
+    /// 1 s to 30 minutes. The default is 45 s, as in Kafka. Give all listeners the same value.
+    pub fn session_timeout(mut self, timeout: Duration) -> Self {
+        let (min, max) = group::SESSION_TIMEOUTS.into_inner();
+        self.settings.session_timeout = timeout.clamp(min, max);
         self
     }
 

@@ -83,7 +83,7 @@ pub fn check_vacant(client: &Client, topic: &str, partitions: Range<i32>) -> Res
 impl Broker {
     /// The rest of the id comes from the cluster's. Its top bit is clear, so that its base64 form
     /// does not start with a dash, which command lines would take for an option.
-    fn id_of_group(&self, group: GroupId) -> Uuid {
+    pub(crate) fn id_of_group(&self, group: GroupId) -> Uuid {
         Uuid::from_u128(self.cluster.0 >> 33 << 32 | u128::from(group.0))
     }
 

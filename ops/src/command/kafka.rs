@@ -29,6 +29,9 @@ pub(crate) struct Flags {
     /// How long a new consumer group waits for more members; 0 for no wait [default: 3s]
     #[arg(long, requires = "kafka", value_name = "TIME", value_parser = parse_delay)]
     kafka_initial_rebalance_delay: Option<Duration>,
+    /// How long a consumer with group.protocol=consumer may be silent; set on every node [default: 45s]
+    #[arg(long, requires = "kafka", value_name = "TIME", value_parser = parse_session_timeout)]
+    kafka_session_timeout: Option<Duration>,
     /// Delete the offsets of a consumer group that has had no members for this long, such as 7d [default: never]
     #[arg(long, requires = "kafka", value_name = "TIME", value_parser = parse_age)]
     kafka_offset_retention: Option<Duration>,
@@ -48,6 +51,12 @@ fn parse_delay(text: &str) -> Result<Duration, String> {
         "0" => Ok(Duration::ZERO),
         text => parse_duration(text),
     }
+}
+
+fn parse_session_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = parse_duration(text)?;
+    let fits = (1000..=1_800_000).contains(&timeout.as_millis());
+    fits.then_some(timeout).ok_or("expected 1s to 30min".into())
 }
 
 fn parse_transaction_timeout(text: &str) -> Result<Duration, String> {
@@ -90,6 +99,9 @@ impl Flags {
             .offset_retention(self.kafka_offset_retention);
         if let Some(delay) = self.kafka_initial_rebalance_delay {
             builder = builder.initial_rebalance_delay(delay);
+        }
+        if let Some(timeout) = self.kafka_session_timeout {
+            builder = builder.session_timeout(timeout);
         }
         if let Some(timeout) = self.kafka_transaction_max_timeout {
             builder = builder.transaction_max_timeout(timeout);

@@ -177,6 +177,56 @@ def assigned():
             print(it.offset(), it.value().decode(), flush=True)
 
 
+def migration():
+    """Replaces the members of a running group one by one, with each protocol. Pauses at each stage for a line."""
+    owners, seen, errors, members = {}, [], [], []
+    writer = Producer({**BASE, "enable.idempotence": True, "log_level": 0})
+
+    def run(name, settings, stop):
+        def assign(_, partitions):
+            errors.extend(f"{name} got {it}" for it in partitions if owners.setdefault(it.partition, name) != name)
+
+        def revoke(_, partitions):
+            for it in partitions:
+                owners.pop(it.partition, None)
+
+        reader = Consumer({**BASE, "group.id": "rolling", "auto.offset.reset": "earliest", "log_level": 0, **settings})
+        lose = lambda _, partitions: errors.append(f"{name} lost {partitions}")
+        reader.subscribe(["^roll.*" if name == "consumer1" else "rolled"], assign, revoke, lose)
+        while not stop.is_set():
+            if (it := reader.poll(0.05)) and not it.error():
+                seen.append(int(it.value()))
+        reader.close()
+
+    def start(name, settings):
+        stop = threading.Event()
+        members.append((name, stop, threading.Thread(target=run, args=(name, settings, stop), daemon=True)))
+        members[-1][2].start()
+
+    def settle():
+        deadline, count = time.monotonic() + TIMEOUT, len(set(seen)) + 6
+        for number in range(count - 6, count):
+            writer.produce("rolled", str(number), partition=number % 6)
+        shares = sorted(6 // len(members) * [it[0] for it in members])
+        while sorted(owners.values()) != shares or len(set(seen)) < count:
+            assert time.monotonic() < deadline and not errors, (owners, errors)
+            time.sleep(0.05)
+
+    classic = {"heartbeat.interval.ms": 200, "partition.assignment.strategy": sys.argv[3]}
+    for stage, settings in [("classic", classic), ("consumer", {"group.protocol": "consumer"}), ("back", classic)]:
+        for number in range(2):
+            start(f"{stage}{number}", settings)
+            settle()
+            if len(members) > 2:
+                _, stop, thread = members.pop(0)
+                stop.set()
+                thread.join()
+                settle()
+            print(f"{stage}{number}", flush=True)
+            input()
+    assert not errors, errors
+
+
 def faults():
     """Writes COUNT records to six partitions, a fifth of them after each line on stdin."""
     count, seen, errors, done = int(sys.argv[3]), [set(), set()], [], threading.Event()

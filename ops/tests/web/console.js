@@ -124,10 +124,11 @@ await withPage(
     await page.waitForURL(/before=1066$/);
 
     await page.click("nav a:text('Consumer groups')");
-    await see(page, "#consumer-groups tr", `${MARKUP}/?#%1,05601orders`);
+    await see(page, "#consumer-groups tr", `${MARKUP}/?#%1,05601ordersEmpty`);
     await checkPhone(page, "groups");
     await page.click("#consumer-groups a");
     await see(page, "#partitions tr", /^orders1101,0661,056/);
+    await see(page, "main", /Protocol\s*classic/);
     await checkPhone(page, "group");
     assert.equal(await page.locator("img[src=x]").count(), 0);
     await page.click("text=next to read");

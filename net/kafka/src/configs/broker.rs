@@ -7,7 +7,7 @@ use ringwood_net::client::admin::Change;
 use super::entry;
 use crate::Broker;
 use crate::access::User;
-use crate::group::SESSION_TIMEOUTS;
+use crate::group::{SESSION_TIMEOUTS, heartbeat_interval};
 use crate::names::OFFSETS_TOPIC;
 use crate::settings::{self, Kind, Settings};
 use crate::survey::broker_id;
@@ -111,6 +111,8 @@ impl Broker {
             ("broker.id", id.clone(), INT),
             ("default.replication.factor", replicas.to_string(), INT),
             ("delete.topic.enable", "true".into(), Kind::Boolean),
+            ("group.consumer.heartbeat.interval.ms", millis(heartbeat_interval(it.session_timeout, 0)), INT),
+            ("group.consumer.session.timeout.ms", millis(it.session_timeout), INT),
             ("group.initial.rebalance.delay.ms", millis(it.initial_rebalance_delay), INT),
             ("group.max.session.timeout.ms", millis(*SESSION_TIMEOUTS.end()), INT),
             ("group.min.session.timeout.ms", millis(*SESSION_TIMEOUTS.start()), INT),

@@ -46,6 +46,8 @@ struct Changes {
     is_deleted: bool,
     partitions: BTreeSet<Partition>,
     has_members: bool,
+    /// Only some members of a group with the `consumer` protocol, which itself knows which.
+    has_consumers: bool,
 }
 
 fn entry_size(name: &str) -> usize {
@@ -120,6 +122,10 @@ impl Backlog {
         self.entry(name).has_members = true;
     }
 
+    pub(super) fn add_consumers(&mut self, name: &str) {
+        self.entry(name).has_consumers = true;
+    }
+
     pub(super) fn add_offsets<'a>(
         &mut self,
         name: &str,
@@ -159,7 +165,8 @@ impl Backlog {
             let records = self.take_records(&name, &mut changes, groups.get(&name));
             size += records.iter().map(Vec::len).sum::<usize>();
             batch.extend(records);
-            if changes.is_deleted || changes.has_members || !changes.partitions.is_empty() {
+            let has_members = changes.has_members || changes.has_consumers;
+            if changes.is_deleted || has_members || !changes.partitions.is_empty() {
                 self.started = Some((name, changes));
             } else {
                 self.taken_count += 1;
@@ -184,8 +191,11 @@ impl Backlog {
         }
         let chunk = self.take_chunk(&mut changes.partitions);
         let records = if chunk.is_empty() {
-            changes.has_members = false;
-            group.map(|it| record::members(name, it))
+            changes.has_consumers = false;
+            match std::mem::take(&mut changes.has_members) {
+                true => group.map(|it| record::members(name, it)),
+                false => group.map(|it| record::consumers(name, it)),
+            }
         } else {
             group.map(|it| vec![record::offsets(name, chunk, &it.offsets)])
         };

@@ -213,7 +213,7 @@ async fn write(client: &Client, token: u64, name: &str, edit: &Edit) -> Result<(
 /// Applies the rules of the coordinator, and queues the records.
 fn apply(client: &Client, groups: &mut Groups, name: &str, edit: &Edit) -> Result<(), Code> {
     let group = groups.by_name.get(name);
-    if group.is_some_and(|it| !it.membership.members.is_empty()) {
+    if group.is_some_and(|it| it.membership.has_members()) {
         return Err(Code::NonEmptyGroup);
     }
     if groups.transactions.pending_offsets().any(|it| it.0 == name) {

@@ -40,13 +40,20 @@ pub(super) struct Member {
     pub(super) profile: Profile,
     /// From the last rebalance that completed.
     pub(super) assignment: Bytes,
-    /// Set by the first check after its session was renewed.
-    expires_at: Option<Instant>,
-    heard_at: Option<Instant>,
+    pub(super) session: Session,
+    /// Its own, from when its group has left the `consumer` protocol until the next rebalance ends.
+    pub(super) generation: Option<i32>,
     /// It has not asked for its assignment in this generation.
     pub(super) owes_sync: bool,
     pub(super) joining: Waiter<Joined>,
     pub(super) syncing: Waiter<Synced>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Session {
+    /// Set by the first check after it was renewed.
+    expires_at: Option<Instant>,
+    heard_at: Option<Instant>,
 }
 
 /// The answer to JoinGroup.
@@ -74,6 +81,26 @@ pub(super) struct Synced {
     pub(super) protocol_type: String,
     pub(super) protocol: String,
     pub(super) assignment: Bytes,
+}
+
+/// The reply to a request that need not wait.
+pub(super) fn answered<T>(value: T) -> Reply<T> {
+    let (sender, reply) = oneshot::channel();
+    let _ = sender.send(Ok(value));
+    reply
+}
+
+impl Session {
+    pub(super) fn hear(&mut self, now: Instant) {
+        (self.expires_at, self.heard_at) = (None, Some(now));
+    }
+
+    pub(super) fn has_expired(&mut self, timeout: Duration, now: Instant) -> bool {
+        let start = self.heard_at.filter(|at| now < *at + STALL_TIME);
+        now >= *self
+            .expires_at
+            .get_or_insert(start.unwrap_or(now) + timeout)
+    }
 }
 
 impl<T> Waiter<T> {
@@ -117,8 +144,8 @@ impl Member {
         Self {
             profile,
             assignment: Bytes::new(),
-            expires_at: None,
-            heard_at: None,
+            session: Session::default(),
+            generation: None,
             owes_sync: false,
             joining: Waiter(None),
             syncing: Waiter(None),
@@ -130,20 +157,14 @@ impl Member {
     }
 
     pub(super) fn renew_session(&mut self) {
-        (self.expires_at, self.heard_at) = (None, None);
-    }
-
-    pub(super) fn hear(&mut self, now: Instant) {
-        (self.expires_at, self.heard_at) = (None, Some(now));
+        self.session = Session::default();
     }
 
     /// A member that waits for an answer cannot send heartbeats.
     pub(super) fn has_expired(&mut self, now: Instant) -> bool {
-        let start = self.heard_at.filter(|at| now < *at + STALL_TIME);
-        let expires_at = start.unwrap_or(now) + self.profile.session_timeout;
         !self.joining.is_waiting()
             && !self.syncing.is_waiting()
-            && now >= *self.expires_at.get_or_insert(expires_at)
+            && self.session.has_expired(self.profile.session_timeout, now)
     }
 
     /// Fails the requests that wait.

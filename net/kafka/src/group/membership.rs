@@ -1,5 +1,6 @@
 //! The members of one group, and what each of their requests does in Kafka's classic protocol: all
 //! members join, their leader computes the assignments, and each member collects its own.
+//! A group with the `consumer` protocol passes these requests on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -8,7 +9,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::member::{Joined, Member, Profile, Reply, Synced};
+use super::consumer::Consumers;
+use super::member::{Joined, Member, Profile, Reply, Synced, answered};
+use super::offsets::Partition;
 use super::rebalance::Timer;
 use crate::wire::Code;
 use crate::wire::group::{Caller, Identity, SyncRequest, subscribed_topics};
@@ -19,11 +22,11 @@ pub(crate) const SESSION_TIMEOUTS: RangeInclusive<Duration> =
 pub(super) const MEMBER_COUNT_MAX: usize = 4096;
 const PROTOCOL_COUNT_MAX: usize = 16;
 /// Bytes in a member's subscriptions.
-const METADATA_SIZE_MAX: usize = 1 << 20;
+pub(super) const METADATA_SIZE_MAX: usize = 1 << 20;
 /// The memory of a pending id, without its text.
 const PENDING_OVERHEAD: usize = 128;
 /// The protocol type whose subscriptions name topics.
-const CONSUMER: &str = "consumer";
+pub(super) const CONSUMER: &str = "consumer";
 
 /// The names are Kafka's. They appear in responses and in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +51,9 @@ pub(super) struct Membership {
     pub(super) timer: Option<Timer>,
     /// An answer depends on a change that the next coordinator must know.
     pub(super) needs_saving: bool,
+    /// Set if the group has the `consumer` protocol. It then has all members, and `state` only says
+    /// whether there are any.
+    pub(super) consumers: Option<Box<Consumers>>,
 }
 
 #[derive(Clone, Debug)]
@@ -90,7 +96,22 @@ impl Membership {
         let members = self.members.iter();
         let members = members.map(|(id, it)| id.len() + it.profile.size() + it.assignment.len());
         let pending = self.pending.keys().map(|id| PENDING_OVERHEAD + id.len());
-        self.protocol_type.len() + self.protocol.len() + members.chain(pending).sum::<usize>()
+        let sizes = members
+            .chain(pending)
+            .chain(self.consumers.iter().map(|it| it.size()));
+        self.protocol_type.len() + self.protocol.len() + sizes.sum::<usize>()
+    }
+
+    pub(super) fn has_members(&self) -> bool {
+        !self.members.is_empty() || self.consumers.iter().any(|it| !it.members.is_empty())
+    }
+
+    /// Kafka's names for the group's protocol and state.
+    pub(super) fn status(&self) -> (&'static str, String) {
+        match &self.consumers {
+            None => ("classic", format!("{:?}", self.state)),
+            Some(group) => (CONSUMER, group.state().into()),
+        }
     }
 
     /// How much a join can add to [`Self::size`].
@@ -98,6 +119,7 @@ impl Membership {
         let before = self
             .id_before(join)
             .map_or(0, |id| id.len() + self.members[id].profile.size());
+        let before = (self.consumers.as_ref()).map_or(before, |it| it.size_of(&join.member));
         (join.member.len() + join.profile.size()).saturating_sub(before)
             + (join.protocol_type.len()).saturating_sub(self.protocol_type.len())
     }
@@ -146,14 +168,18 @@ impl Membership {
     /// Checks a request of a member, which also counts as a heartbeat. It is refused in state `busy`.
     fn hear(&mut self, caller: &Caller, busy: State, now: Instant) -> Result<(), Code> {
         self.identify(&caller.member, caller.instance.as_deref())?;
-        if caller.generation != self.generation {
-            return Err(Code::IllegalGeneration);
-        }
-        self.member(&caller.member).hear(now);
+        self.check_generation(caller)?;
+        self.member(&caller.member).session.hear(now);
         match self.state == busy {
             true => Err(Code::RebalanceInProgress),
             false => Ok(()),
         }
+    }
+
+    fn check_generation(&self, caller: &Caller) -> Result<(), Code> {
+        let own = self.members[&caller.member].generation;
+        let is_current = caller.generation == own.unwrap_or(self.generation);
+        is_current.then_some(()).ok_or(Code::IllegalGeneration)
     }
 
     fn member(&mut self, id: &str) -> &mut Member {
@@ -161,11 +187,22 @@ impl Membership {
     }
 
     pub(super) fn heartbeat(&mut self, caller: &Caller, now: Instant) -> Result<(), Code> {
-        self.hear(caller, State::PreparingRebalance, now)
+        match &mut self.consumers {
+            Some(group) => group.heartbeat_classic(caller, now),
+            None => self.hear(caller, State::PreparingRebalance, now),
+        }
     }
 
     /// Tools, and consumers that pick their own partitions, commit without being members.
-    pub(super) fn check_commit(&mut self, caller: &Caller, now: Instant) -> Result<(), Code> {
+    pub(super) fn check_commit<'a>(
+        &mut self,
+        caller: &Caller,
+        partitions: impl Iterator<Item = &'a Partition>,
+        now: Instant,
+    ) -> Result<(), Code> {
+        if let Some(group) = &self.consumers {
+            return group.check_commit(caller, partitions);
+        }
         match caller.generation < 0 && self.state == State::Empty {
             true => Ok(()),
             false => self.hear(caller, State::CompletingRebalance, now),
@@ -173,14 +210,23 @@ impl Membership {
     }
 
     /// A producer need not name a member, and may commit in any state.
-    pub(super) fn check_transactional_commit(&self, caller: &Caller) -> Result<(), Code> {
+    pub(super) fn check_transactional_commit<'a>(
+        &self,
+        caller: &Caller,
+        partitions: impl Iterator<Item = &'a Partition>,
+    ) -> Result<(), Code> {
         let is_anonymous = caller.member.is_empty() && caller.instance.is_none();
         if caller.generation < 0 && (is_anonymous || self.state == State::Empty) {
             return Ok(());
         }
+        if let Some(group) = &self.consumers {
+            return match group.check_commit(caller, partitions) {
+                Err(Code::StaleMemberEpoch) => Err(Code::IllegalGeneration),
+                result => result,
+            };
+        }
         self.identify(&caller.member, caller.instance.as_deref())?;
-        let is_current = caller.generation == self.generation;
-        is_current.then_some(()).ok_or(Code::IllegalGeneration)
+        self.check_generation(caller)
     }
 
     pub(super) fn join(
@@ -189,6 +235,13 @@ impl Membership {
         initial_delay: Duration,
         now: Instant,
     ) -> Result<Reply<Joined>, Code> {
+        self.needs_saving |= self.consumers.take_if(|it| it.members.is_empty()).is_some();
+        if let Some(group) = &mut self.consumers {
+            let joined = group.join_classic(&join, &mut self.pending, now);
+            // It may have replaced the last member with that protocol.
+            self.as_consumers(now, |_| ());
+            return joined.map(answered);
+        }
         let known_id = self.id_before(&join).cloned();
         self.check_protocols(&join, known_id.as_ref())?;
         let is_static = join.profile.instance.is_some();
@@ -289,6 +342,9 @@ impl Membership {
     }
 
     pub(super) fn sync(&mut self, sync: SyncRequest, now: Instant) -> Result<Reply<Synced>, Code> {
+        if let Some(group) = &mut self.consumers {
+            return group.sync_classic(&sync, now).map(answered);
+        }
         let differs = |claimed: &Option<String>, actual| claimed.iter().any(|it| it != actual);
         let heard = self.hear(&sync.caller, State::PreparingRebalance, now);
         if matches!(heard, Ok(()) | Err(Code::RebalanceInProgress))
@@ -310,8 +366,11 @@ impl Membership {
         Ok(reply)
     }
 
-    /// Returns a result for each of `leaving`. A tool names a static member by its instance id alone.
+    /// Returns a result for each of `leaving`.
     pub(super) fn leave(&mut self, leaving: &[Identity], now: Instant) -> Vec<Result<(), Code>> {
+        if let Some(results) = self.as_consumers(now, |it| it.leave_classic(leaving)) {
+            return results;
+        }
         let instances = self.members.iter();
         let mut ids_by_instance: BTreeMap<String, String> = instances
             .filter_map(|(id, it)| Some((it.profile.instance.clone()?, id.clone())))
@@ -321,13 +380,7 @@ impl Membership {
             if self.pending.remove(&it.member).is_some() {
                 return Ok(());
             }
-            let id = match &it.instance {
-                None => &it.member,
-                Some(instance) => ids_by_instance.get(instance).ok_or(Code::UnknownMemberId)?,
-            };
-            if !it.member.is_empty() && *id != it.member {
-                return Err(Code::FencedInstanceId);
-            }
+            let id = it.resolve(&ids_by_instance)?;
             let mut member = self.members.remove(id).ok_or(Code::UnknownMemberId)?;
             member.interrupt(Code::UnknownMemberId);
             if let Some(instance) = &member.profile.instance {
@@ -342,6 +395,9 @@ impl Membership {
 
     /// Fails if the members are not consumers, so that any offset may be in use.
     pub(super) fn subscribed(&self) -> Result<Subscribed, Code> {
+        if let Some(group) = &self.consumers {
+            return Ok(group.subscribed());
+        }
         if self.state != State::Empty && self.protocol_type != CONSUMER {
             return Err(Code::NonEmptyGroup);
         }

@@ -10,6 +10,7 @@
 //! | `election`, `coordinator` | which listener coordinates, and its loop |
 //! | `table`, `quota` | all groups, and their memory |
 //! | `membership`, `rebalance`, `member`, `offsets` | the state of one group; no I/O and no clock |
+//! | `consumer` | likewise, with the `consumer` protocol (KIP-848) |
 //! | `backlog`, `record`, `store` | the log, and its records in Kafka's format |
 //! | `transaction` | transactions, which share the coordinator and its log |
 //! | `report` | offsets and lag for the command line and metrics |
@@ -17,6 +18,7 @@
 
 mod backlog;
 pub(crate) mod calls;
+mod consumer;
 mod coordinator;
 pub(crate) mod edit;
 mod election;
@@ -34,6 +36,7 @@ mod table;
 mod tests;
 pub(crate) mod transaction;
 
+pub(crate) use self::consumer::{Topics, heartbeat_interval};
 pub(crate) use self::coordinator::Coordinator;
 pub(crate) use self::membership::SESSION_TIMEOUTS;
 pub(crate) use self::quota::GROUP_STATE_MAX;

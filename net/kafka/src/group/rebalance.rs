@@ -101,7 +101,9 @@ impl Membership {
         }
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         self.needs_saving = true;
-        self.members.values_mut().for_each(|it| it.owes_sync = true);
+        for member in self.members.values_mut() {
+            (member.owes_sync, member.generation) = (true, None);
+        }
         for id in Vec::from_iter(self.members.keys().cloned()) {
             let joined = self.joined(&id);
             self.answer_join(&id, joined);
@@ -181,12 +183,16 @@ impl Membership {
         self.timer.is_some_and(|it| it.at <= now)
             || self.pending.values().any(|at| *at <= now)
             || self.members.values_mut().any(|it| it.has_expired(now))
+            || self.consumers.iter_mut().any(|it| it.has_timeout(now))
     }
 
     /// Removes the members that are silent, or that hold up a rebalance.
     pub(super) fn expire(&mut self, now: Instant) {
         let count = self.members.len();
         self.pending.retain(|_, at| *at > now);
+        if self.as_consumers(now, |it| it.expire(now)).is_some() {
+            return;
+        }
         self.members.retain(|_, it| !it.has_expired(now));
         self.continue_after_removals(count, now);
         let Some(timer) = self.timer.take_if(|it| it.at <= now) else {

@@ -18,6 +18,7 @@ use ringwood_core::limits::RECORD_SIZE_MAX;
 use ringwood_core::topology::CATALOG;
 use serde::{Deserialize, Serialize};
 
+use super::consumer::Stored;
 use super::member::{Member, Profile};
 use super::membership::{Membership, State};
 use super::offsets::{Committed, Offsets, Partition};
@@ -45,6 +46,8 @@ const TOMBSTONE: Committed = Committed {
 enum Record {
     Offsets(String, Vec<(Partition, Committed)>),
     Members(String, StoredGroup<Vec<u8>>),
+    /// Changes to a group with the `consumer` protocol.
+    Consumers(String, Stored),
     /// The offsets that the group's deletion, which follows, removes. Only the view needs them.
     Dropped(String, Vec<Partition>),
     Deleted(String),
@@ -65,6 +68,9 @@ struct StoredGroup<B> {
     owner: Owner,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     idle_since: Option<UnixSeconds>,
+    /// With this, `members` only shows earlier releases that the group is in use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    consumers: Option<Stored>,
     /// The group is in this many preceding records, and the other fields are empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     parts: Option<usize>,
@@ -79,6 +85,8 @@ struct StoredMember<B> {
     protocols: Vec<(String, B)>,
     session_timeout: Duration,
     rebalance_timeout: Duration,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    generation: Option<i32>,
 }
 
 /// A third of the size of an array of numbers, and much faster.
@@ -121,6 +129,14 @@ pub(super) fn offsets(name: &str, partitions: Vec<Partition>, offsets: &Offsets)
     encode(&Record::Offsets(name.into(), entries.collect()))
 }
 
+/// The changed members in one record, or else the whole group.
+pub(super) fn consumers(name: &str, group: &Group) -> Vec<Vec<u8>> {
+    let changes = (group.membership.consumers.as_ref()).and_then(|it| it.take_changes());
+    let record = changes.map(|it| encode(&Record::Consumers(name.into(), it)));
+    let record = record.filter(|it| it.len() <= RECORD_SIZE_MAX);
+    record.map_or_else(|| members(name, group), |it| vec![it])
+}
+
 /// One record if the group fits. Otherwise its parts, and a record that applies them all at once.
 pub(super) fn members(name: &str, group: &Group) -> Vec<Vec<u8>> {
     if group.size() - group.offsets.size() <= 8 * RECORD_SIZE_MAX {
@@ -159,15 +175,20 @@ impl<B: From<Bytes> + Into<Bytes>> StoredGroup<B> {
     fn of(group: &Group) -> Self {
         let membership = &group.membership;
         let members = membership.members.iter();
+        let members = members.map(|(id, it)| (id.clone(), StoredMember::of(it)));
+        let consumers = membership.consumers.iter().flat_map(|it| &it.members);
+        let consumers =
+            consumers.map(|(id, it)| (id.clone(), StoredMember::of(&Member::new(it.profile()))));
         Self {
             state: membership.state,
             protocol_type: membership.protocol_type.clone(),
             protocol: membership.protocol.clone(),
-            members: (members.map(|(id, it)| (id.clone(), StoredMember::of(it)))).collect(),
+            members: members.chain(consumers).collect(),
             generation: membership.generation,
             leader: membership.leader.clone(),
             owner: group.owner.clone(),
             idle_since: group.idle_since,
+            consumers: membership.consumers.as_ref().map(|it| it.take_all()),
             parts: None,
         }
     }
@@ -188,6 +209,11 @@ impl<B: From<Bytes> + Into<Bytes>> StoredGroup<B> {
             members: members.collect(),
             ..Membership::default()
         };
+        if let Some(stored) = self.consumers {
+            membership.members.clear();
+            membership.consumers = Some(Box::default());
+            membership.restore_consumers(stored);
+        }
         if !matches!(self.state, State::Empty | State::Stable) {
             membership.start_timer(now);
         }
@@ -208,6 +234,7 @@ impl<B: From<Bytes> + Into<Bytes>> StoredMember<B> {
             protocols: protocols.map(|it| (it.name, it.metadata.into())).collect(),
             session_timeout: profile.session_timeout,
             rebalance_timeout: profile.rebalance_timeout,
+            generation: member.generation,
         }
     }
 
@@ -227,7 +254,7 @@ impl<B: From<Bytes> + Into<Bytes>> StoredMember<B> {
             rebalance_timeout: self.rebalance_timeout,
         };
         let mut member = Member::new(profile);
-        member.assignment = shrunk(self.assignment);
+        (member.assignment, member.generation) = (shrunk(self.assignment), self.generation);
         member
     }
 }
@@ -261,6 +288,9 @@ impl Replay {
                     }
                 }
             },
+            Ok(Record::Consumers(name, stored)) => (self.groups).restore(&name, now, |group| {
+                group.change_members(|it| it.restore_consumers(stored));
+            }),
             Ok(Record::Deleted(name)) => self.groups.forget(&name),
             Ok(Record::Transaction(id, stored)) => self.groups.restore_transaction(&id, stored),
             Ok(Record::Dropped(..)) | Err(_) => {}

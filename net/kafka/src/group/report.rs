@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 
 use ringwood_net::client::{Client, ClusterStatus, FetchError};
 
+use super::member::Profile;
+use super::membership::Membership;
 use super::offsets::Partition;
 use super::store;
 use super::table::Group;
 use crate::names::log_name;
+use crate::wire::consumer::Named;
 use crate::wire::group::assigned_partitions;
 
-/// A consumer group, as of its last completed rebalance.
+/// A consumer group, as it is stored. A classic group is stored only when a phase of a rebalance ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConsumerGroup {
@@ -20,6 +23,26 @@ pub struct ConsumerGroup {
     pub members: Vec<String>,
     /// The partitions that are assigned to a member or have a committed offset.
     pub partitions: Vec<PartitionOffset>,
+    /// Its `group.protocol`: `classic` or `consumer`.
+    pub protocol: String,
+    /// Kafka's name for its state, such as `Stable` or `Empty`.
+    pub state: String,
+    /// Its members, by id.
+    pub clients: BTreeMap<String, GroupMember>,
+}
+
+/// A member of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupMember {
+    /// Its `client.id`.
+    pub client: String,
+    /// The address from which it has joined.
+    pub host: String,
+    /// Its `group.instance.id`.
+    pub instance: Option<String>,
+    /// Its `group.protocol`. It differs from that of the group during a migration.
+    pub protocol: String,
 }
 
 /// A group's position in a partition.
@@ -48,19 +71,62 @@ pub async fn consumer_groups(client: &Client) -> Result<Vec<ConsumerGroup>, Fetc
     };
     let status = client.cluster_status().await;
     let groups = groups.by_name.into_iter();
-    let groups = groups.map(|(name, group)| ConsumerGroup {
-        name,
-        partitions: partitions(client, &status, &group),
-        members: group.membership.members.into_keys().collect(),
+    let groups = groups.map(|(name, group)| {
+        let ((protocol, state), clients) = (group.membership.status(), clients(&group.membership));
+        ConsumerGroup {
+            name,
+            members: clients.keys().cloned().collect(),
+            partitions: partitions(client, &status, &group),
+            protocol: protocol.into(),
+            state,
+            clients,
+        }
     });
     Ok(groups.collect())
+}
+
+fn clients(group: &Membership) -> BTreeMap<String, GroupMember> {
+    let member = |it: &Profile| GroupMember {
+        client: it.client.clone(),
+        host: it.host.trim_start_matches('/').into(),
+        instance: it.instance.clone(),
+        protocol: if it.protocols.is_empty() {
+            "consumer"
+        } else {
+            "classic"
+        }
+        .into(),
+    };
+    let consumers = group.consumers.iter().flat_map(|it| &it.members);
+    let consumers = consumers.map(|(id, it)| (id.clone(), member(&it.profile())));
+    let classic = group.members.iter();
+    (classic
+        .map(|(id, it)| (id.clone(), member(&it.profile)))
+        .chain(consumers))
+    .collect()
+}
+
+/// The partitions of each member, by topic.
+fn assignments(group: &Membership) -> Vec<(&String, Named)> {
+    let Some(group) = &group.consumers else {
+        let members = group.members.iter();
+        let assigned = |bytes| assigned_partitions(bytes).unwrap_or_default();
+        return members
+            .map(|(id, it)| (id, assigned(&it.assignment)))
+            .collect();
+    };
+    let name = group.namer();
+    let members = group.members.iter().map(|(id, it)| {
+        let topics = name(&mut it.owned()).into_iter();
+        (id, topics.map(|(topic, all)| (topic.into(), all)).collect())
+    });
+    members.collect()
 }
 
 fn partitions(client: &Client, status: &ClusterStatus, group: &Group) -> Vec<PartitionOffset> {
     let offsets = group.offsets.all();
     let mut readers: BTreeMap<_, _> = offsets.keys().map(|it| (it.clone(), None)).collect();
-    for (id, member) in &group.membership.members {
-        let topics = assigned_partitions(&member.assignment).unwrap_or_default();
+    for (id, topics) in assignments(&group.membership) {
         let assigned = topics
             .iter()
             .flat_map(|(topic, indexes)| indexes.iter().map(|index| Partition::new(topic, *index)));

@@ -146,11 +146,13 @@ impl Groups {
         group.charged = size;
         if std::mem::take(&mut group.membership.needs_saving) {
             self.backlog.add_members(name);
+        } else if (group.membership.consumers.iter()).any(|it| it.has_changes()) {
+            self.backlog.add_consumers(name);
         }
         Some(result)
     }
 
-    fn change_members<T>(
+    pub(super) fn change_members<T>(
         &mut self,
         name: &str,
         now: Instant,
@@ -199,7 +201,7 @@ impl Groups {
         let joined = self
             .by_name
             .iter()
-            .filter(|(_, it)| !it.membership.members.is_empty());
+            .filter(|(_, it)| it.membership.has_members());
         for name in Vec::from_iter(joined.map(|(name, _)| name.clone())) {
             self.change_members(&name, now, |it| {
                 *it = Membership {
@@ -233,7 +235,12 @@ impl Groups {
     }
 
     /// Runs a user's request on a group, which then counts against that user if it has grown.
-    fn edit_as<T>(&mut self, name: &str, user: &Owner, run: impl FnOnce(&mut Self) -> T) -> T {
+    pub(super) fn edit_as<T>(
+        &mut self,
+        name: &str,
+        user: &Owner,
+        run: impl FnOnce(&mut Self) -> T,
+    ) -> T {
         let before = self.by_name.get(name).map_or(0, Group::size);
         let result = run(self);
         if let Some(group) = self.by_name.get_mut(name)
@@ -273,7 +280,7 @@ impl Groups {
         })
     }
 
-    fn create(&mut self, name: &str, now: Instant) {
+    pub(super) fn create(&mut self, name: &str, now: Instant) {
         if !self.by_name.contains_key(name) {
             self.by_name.insert(name.into(), Group::new(now));
         }
@@ -325,7 +332,7 @@ impl Groups {
         let name = &caller.group;
         let growth = match self.by_name.get_mut(name) {
             Some(group) => {
-                group.membership.check_commit(caller, now)?;
+                group.membership.check_commit(caller, commits.keys(), now)?;
                 group.offsets.growth(&commits)
             }
             None if name.len() > NAME_SIZE_MAX => return Err(Code::InvalidGroupId),

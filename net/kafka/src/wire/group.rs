@@ -7,6 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::messages::ApiKey;
 
+use super::Code;
+use super::consumer::{self, Heartbeat};
 use super::reader::Reader;
 use super::request::{ByPartition, by_partition, millis};
 
@@ -22,6 +24,10 @@ pub(crate) const VERSIONS: &[(ApiKey, i16, i16)] = &[
     (ApiKey::ListGroups, 0, 5),
     (ApiKey::DeleteGroups, 0, 2),
     (ApiKey::OffsetDelete, 0, 0),
+    (ApiKey::ConsumerGroupHeartbeat, 0, 1),
+    (ApiKey::ConsumerGroupDescribe, 0, 1),
+    // A client sends only what is listed, and the server log could not name it otherwise.
+    (ApiKey::ShareGroupHeartbeat, 1, 1),
 ];
 
 /// The generation of a client that is not a member.
@@ -40,6 +46,8 @@ pub(crate) enum Request {
     OffsetFetch {
         /// The partitions for each group. Repeated names are merged, so they cannot multiply the response.
         groups: BTreeMap<String, Selection>,
+        /// The id and epoch with which a member of each group asks.
+        members: Members,
         /// An offset that an unfinished transaction may replace is refused.
         needs_stable: bool,
     },
@@ -56,7 +64,16 @@ pub(crate) enum Request {
         wants_operations: bool,
     },
     DeleteGroups(Vec<String>),
+    ConsumerHeartbeat(Box<Heartbeat>),
+    DescribeConsumers {
+        names: Vec<String>,
+        wants_operations: bool,
+    },
+    /// The heartbeat of a share or streams group.
+    OtherHeartbeat,
 }
+
+pub(crate) type Members = BTreeMap<String, (String, i32)>;
 
 /// `None` asks for all partitions with an offset.
 pub(crate) type Selection = Option<BTreeMap<String, BTreeSet<i32>>>;
@@ -125,10 +142,7 @@ pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
             members: leaving(r)?,
         },
         ApiKey::OffsetCommit => offset_commit(r)?,
-        ApiKey::OffsetFetch => Request::OffsetFetch {
-            groups: offset_fetch(r)?,
-            needs_stable: r.since(7, Reader::bool)?,
-        },
+        ApiKey::OffsetFetch => offset_fetch(r)?,
         ApiKey::OffsetDelete => Request::OffsetDelete {
             group: r.string()?,
             topics: by_partition(r, |_| Some(()))?,
@@ -142,8 +156,31 @@ pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
             wants_operations: r.since(3, Reader::bool)?,
         },
         ApiKey::DeleteGroups => Request::DeleteGroups(r.array(Reader::string)?),
+        ApiKey::ConsumerGroupHeartbeat => {
+            Request::ConsumerHeartbeat(Box::new(consumer::heartbeat(r)?))
+        }
+        ApiKey::ConsumerGroupDescribe => Request::DescribeConsumers {
+            names: r.array(Reader::string)?,
+            wants_operations: r.bool()?,
+        },
+        ApiKey::ShareGroupHeartbeat => Request::OtherHeartbeat,
         _ => return None,
     })
+}
+
+impl Identity {
+    /// The id of the member that it names. A tool names a static member by its instance id alone.
+    pub(crate) fn resolve<'a>(
+        &'a self,
+        ids_by_instance: &'a BTreeMap<String, String>,
+    ) -> Result<&'a String, Code> {
+        let id = match &self.instance {
+            None => &self.member,
+            Some(instance) => ids_by_instance.get(instance).ok_or(Code::UnknownMemberId)?,
+        };
+        let is_same = self.member.is_empty() || *id == self.member;
+        is_same.then_some(id).ok_or(Code::FencedInstanceId)
+    }
 }
 
 fn copied(r: &mut Reader) -> Option<Bytes> {
@@ -220,17 +257,21 @@ fn offset_commit(r: &mut Reader) -> Option<Request> {
     Some(Request::OffsetCommit(caller, topics))
 }
 
-fn offset_fetch(r: &mut Reader) -> Option<BTreeMap<String, Selection>> {
+fn offset_fetch(r: &mut Reader) -> Option<Request> {
     let group = |r: &mut Reader| {
-        let (name, _member) = (r.string()?, r.since(9, |r| r.string().zip(r.i32()))?);
-        Some((name, r.nullable_structs(topic_partitions)?))
+        let (name, member) = (r.string()?, r.since(9, |r| r.string().zip(r.i32()))?);
+        Some((name, member, r.nullable_structs(topic_partitions)?))
     };
     let groups = match r.version {
         ..8 => vec![group(r)?],
         _ => r.structs(group)?,
     };
     let mut merged: BTreeMap<String, Selection> = BTreeMap::new();
-    for (name, topics) in groups {
+    let mut members = Members::new();
+    for (name, member, topics) in groups {
+        if !member.0.is_empty() && member.1 >= 0 {
+            members.insert(name.clone(), member);
+        }
         match (merged.entry(name).or_insert(Some(BTreeMap::new())), topics) {
             (Some(selected), Some(topics)) => {
                 for (topic, indexes) in topics {
@@ -240,7 +281,11 @@ fn offset_fetch(r: &mut Reader) -> Option<BTreeMap<String, Selection>> {
             (selection, _) => *selection = None,
         }
     }
-    Some(merged)
+    Some(Request::OffsetFetch {
+        groups: merged,
+        members,
+        needs_stable: r.since(7, Reader::bool)?,
+    })
 }
 
 pub(super) fn topic_partitions(r: &mut Reader) -> Option<(String, Vec<i32>)> {

@@ -1,6 +1,7 @@
 //! Decodes what clients send. Every length and count is checked before memory is allocated for it.
 
 pub(crate) mod batch;
+pub(crate) mod consumer;
 pub(crate) mod fetch;
 pub(crate) mod group;
 pub(crate) mod legacy;
@@ -77,7 +78,7 @@ pub(crate) fn encode(header: &request::Header, response: impl Encodable) -> Opti
 }
 
 /// `size` is the expected size of the body.
-fn frame(
+pub(crate) fn frame(
     header: &request::Header,
     size: usize,
     body: impl FnOnce(&mut Frame) -> Option<()>,

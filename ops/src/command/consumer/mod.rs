@@ -65,13 +65,15 @@ fn unknown_group(name: &str) -> Failure {
 }
 
 fn list(groups: &[ConsumerGroup], global: &Global) -> Result<Exit, Failure> {
-    let mut table = output::table(&["GROUP", "MEMBERS", "PARTITIONS", "LAG"]);
+    let mut table = output::table(&["GROUP", "MEMBERS", "PARTITIONS", "LAG", "STATE", "PROTOCOL"]);
     for it in groups {
         table.add_row([
             it.name.escape_debug().to_string(),
             it.members.len().to_string(),
             it.partitions.len().to_string(),
             number(lag(it)),
+            it.state.clone(),
+            it.protocol.clone(),
         ]);
     }
     let groups: Vec<Value> = groups.iter().map(document).collect();
@@ -85,7 +87,15 @@ fn list(groups: &[ConsumerGroup], global: &Global) -> Result<Exit, Failure> {
 fn describe(groups: &[ConsumerGroup], name: &str, global: &Global) -> Result<Exit, Failure> {
     let group = groups.iter().find(|group| group.name == name);
     let group = group.ok_or_else(|| unknown_group(name))?;
-    let mut table = output::table(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"]);
+    let mut table = output::table(&[
+        "TOPIC",
+        "PARTITION",
+        "COMMITTED",
+        "END",
+        "LAG",
+        "MEMBER",
+        "HOST",
+    ]);
     for it in &group.partitions {
         let member = it
             .member
@@ -93,6 +103,7 @@ fn describe(groups: &[ConsumerGroup], name: &str, global: &Global) -> Result<Exi
             .unwrap_or("-")
             .escape_debug()
             .to_string();
+        let client = it.member.as_ref().and_then(|id| group.clients.get(id));
         table.add_row([
             it.topic.clone(),
             it.partition.to_string(),
@@ -100,9 +111,33 @@ fn describe(groups: &[ConsumerGroup], name: &str, global: &Global) -> Result<Exi
             number(it.end_offset),
             number(it.lag),
             member,
+            client.map_or("-", |it| &it.host).into(),
         ]);
     }
-    print(global, &document(group), &output::table_text(&mut table))
+    let mut text = output::table_text(&mut table);
+    text += &format!("\n{}\n", summary(group));
+    print(global, &document(group), &text)
+}
+
+fn summary(group: &ConsumerGroup) -> String {
+    let ConsumerGroup {
+        state,
+        protocol,
+        clients,
+        ..
+    } = group;
+    let text = format!(
+        "state {state}, protocol {protocol}, members {}",
+        clients.len()
+    );
+    match clients
+        .values()
+        .filter(|it| it.protocol != *protocol)
+        .count()
+    {
+        0 => text,
+        count => format!("{text} ({count} classic)"),
+    }
 }
 
 fn lag(group: &ConsumerGroup) -> Option<u64> {
@@ -124,10 +159,22 @@ fn document(group: &ConsumerGroup) -> Value {
             "lag": it.lag.map(Wide),
         })
     });
+    let clients = group.clients.iter().map(|(id, it)| {
+        json!({
+            "member": id,
+            "client": it.client,
+            "host": it.host,
+            "instance": it.instance,
+            "protocol": it.protocol,
+        })
+    });
     json!({
         "schema": "ringwood.consumer/v1",
         "name": group.name,
+        "state": group.state,
+        "protocol": group.protocol,
         "members": group.members,
+        "clients": Value::from_iter(clients),
         "lag": lag(group).map(Wide),
         "partitions": Value::from_iter(partitions),
     })

@@ -18,9 +18,9 @@ import { LOG_COLUMNS, cell, listCard, logRow, nameCell, note, number, stateBadge
  * @typedef {{ name: string, partition_count: number, led: number, replica_count: number, is_compacted: boolean,
  *   size_bytes: string | null }} Topic
  * @typedef {{ name: string, members: number, topics: string[], topic_count: number, partition_count: number,
- *   lag: string | null }} Group
+ *   lag: string | null, state: string, protocol: string }} Group
  * @typedef {{ topic: string, partition: number, member: string | null, committed: string | null,
- *   end_offset: string | null, lag: string | null }} Position
+ *   end_offset: string | null, lag: string | null, host: string | null }} Position
  * @typedef {{ name: string, holder: string, token: string, ttl_ms: number, waiting: number }} Lease
  */
 
@@ -140,7 +140,14 @@ export function topicView(name) {
 
 /** @type {() => View} */
 export function groupsView() {
-  const list = listCard("Consumer groups", "Group or topic", ["Group", "#Lag", "#Members", "#Partitions", "Topics"]);
+  const list = listCard("Consumer groups", "Group or topic", [
+    "Group",
+    "#Lag",
+    "#Members",
+    "#Partitions",
+    "Topics",
+    "State",
+  ]);
   /** @param {Group} it */
   const row = (it) => [
     nameCell("groups", it.name),
@@ -151,6 +158,7 @@ export function groupsView() {
       ...it.topics.flatMap((topic) => [", ", link("topics", topic)]).slice(1),
       note(it.topic_count > it.topics.length ? `and ${count(it.topic_count - it.topics.length)} more` : ""),
     ),
+    cell(it.state),
   ];
   return {
     title: "Consumer groups",
@@ -163,13 +171,14 @@ export function groupsView() {
 /** @type {(name: string) => View} */
 export function groupView(name) {
   const top = heading("Consumer group", name);
-  const list = listCard("Partitions", "Topic or member", [
+  const list = listCard("Partitions", "Topic, member or host", [
     "Topic",
     "#Partition",
     "#Committed",
     "#End offset",
     "#Lag",
     "Member",
+    "Host",
     "Records",
   ]);
   /** @param {Position} it */
@@ -180,6 +189,7 @@ export function groupView(name) {
     number(count(it.end_offset)),
     number(count(it.lag)),
     cell(it.member ?? NONE),
+    cell(it.host ?? NONE),
     cell(
       link("topics", it.topic, "next to read", { partition: it.partition, from: it.committed ?? 0, order: "oldest" }),
     ),
@@ -190,7 +200,13 @@ export function groupView(name) {
     source: source("group", name),
     /** @param {Group & { partitions: Table<Position> }} group */
     show(group) {
-      top.show({ "Lag in records": count(group.lag), Members: count(group.members), Topics: count(group.topic_count) });
+      top.show({
+        "Lag in records": count(group.lag),
+        Members: count(group.members),
+        Topics: count(group.topic_count),
+        State: group.state,
+        Protocol: group.protocol,
+      });
       list.show(group.partitions, row);
     },
   };

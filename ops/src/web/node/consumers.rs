@@ -24,8 +24,8 @@ const SCRAPE_IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 /// The topics that a group's row names.
 const TOPIC_COUNT_MAX: usize = 5;
 
-/// Group names and their lag in records, largest first.
-pub(super) type Lags = Vec<(String, u64)>;
+/// Each group's name, its lag in records and whether it is rebalancing. The largest lag is first.
+pub(super) type Lags = Vec<(String, u64, bool)>;
 
 /// Only the leader of the groups' log has these, because they take a survey of the cluster, and so that
 /// each group has one series. `None` on other nodes, and if the groups cannot be read.
@@ -67,9 +67,12 @@ async fn load(client: &Client) -> Result<Vec<ConsumerGroup>, String> {
 }
 
 fn lags_of(groups: Vec<ConsumerGroup>) -> Lags {
-    let lags = (groups.iter()).filter_map(|it| Some((it.name.clone(), total_lag(&it.partitions)?)));
+    let lags = groups.into_iter().filter_map(|it| {
+        let is_rebalancing = !matches!(it.state.as_str(), "Stable" | "Empty");
+        Some((it.name, total_lag(&it.partitions)?, is_rebalancing))
+    });
     let mut lags: Lags = lags.collect();
-    lags.sort_by_key(|(_, lag)| Reverse(*lag));
+    lags.sort_by_key(|(_, lag, _)| Reverse(*lag));
     lags
 }
 
@@ -98,6 +101,8 @@ impl<'a> Visible<'a> {
     fn row(&self) -> Value {
         json!({
             "name": self.group.name,
+            "state": self.group.state,
+            "protocol": self.group.protocol,
             "members": self.group.members.len(),
             "topics": Vec::from_iter(self.topics.iter().take(TOPIC_COUNT_MAX)),
             "topic_count": self.topics.len(),
@@ -134,14 +139,16 @@ pub(super) async fn describe(
     let group = group.ok_or_else(|| not_found("consumer group", &listing.name))?;
     let group = Visible::new(&context, &principal, group);
     let mut reply = group.row();
+    let host = |it: &PartitionOffset| Some(&group.group.clients.get(it.member.as_ref()?)?.host);
     reply["partitions"] = listing.select(
         group.partitions(),
-        |&it| [&it.topic].into_iter().chain(&it.member),
+        |&it| [&it.topic].into_iter().chain(&it.member).chain(host(it)),
         |it| {
             json!({
                 "topic": it.topic,
                 "partition": it.partition,
                 "member": it.member,
+                "host": host(it),
                 "committed": it.committed.map(Wide),
                 "end_offset": it.end_offset.map(Wide),
                 "lag": it.lag.map(Wide),

@@ -266,6 +266,11 @@ impl Scrape {
         out.gauges("kafka_coordinator_memory_limit_bytes", "Memory that the coordinator may use.", "for", rooms(&kafka.group_memory_max, &kafka.id_memory_max))?;
         out.gauge("kafka_transactional_ids", "Transactional ids that the coordinator knows.", kafka.ids.load(Ordering::Relaxed))?;
         out.counter("kafka_forgotten_transactional_ids", "Idle transactional ids that the coordinator has forgotten.", kafka.forgotten_ids.load(Ordering::Relaxed))?;
+        out.counters("kafka_group_heartbeats", "Heartbeats of consumers with group.protocol=consumer. Those of share and streams groups are refused.", "result", [
+            ("ok", kafka.heartbeats.load(Ordering::Relaxed)),
+            ("fenced", kafka.fenced_heartbeats.load(Ordering::Relaxed)),
+            ("refused", kafka.refused_heartbeats.load(Ordering::Relaxed)),
+        ])?;
         let count = kafka.rewinds.load(Ordering::Relaxed);
         out.counter("kafka_rewinds", "Times that a consumer was told where a restore or recovery has cut a partition.", count)
     }
@@ -275,7 +280,9 @@ impl Scrape {
             return Ok(());
         };
         out.gauge("consumer_groups", "Kafka consumer groups whose lag is known.", lags.len())?;
-        let largest = lags.iter().take(GROUP_COUNT_MAX).map(|(name, lag)| (&**name, *lag));
+        let count = lags.iter().filter(|(.., is_rebalancing)| *is_rebalancing).count();
+        out.gauge("consumer_groups_rebalancing", "Those of them that are neither stable nor empty.", count)?;
+        let largest = lags.iter().take(GROUP_COUNT_MAX).map(|(name, lag, _)| (&**name, *lag));
         out.gauges("consumer_lag_records", "Records that the group has yet to commit.", "group", largest)
     }
 }
@@ -359,7 +366,12 @@ mod tests {
                 disk: Some((1, 2)),
             },
             kafka: Some(Arc::default()),
-            consumers: Some((0..5_000).rev().map(|it| (format!("g{it}"), it)).collect()),
+            consumers: Some(
+                (0..5_000)
+                    .rev()
+                    .map(|it| (format!("g{it}"), it, false))
+                    .collect(),
+            ),
         };
         scrape.node.shards[3].state.log_sizes = Vec::from_iter((1..=10_000).map(|id| LogSize {
             group: GroupId(id),

@@ -210,7 +210,7 @@ async fn metrics(
 ) -> Result<Response, Refusal> {
     let mut consumers = consumers::lags(&context).await;
     if let Some(lags) = &mut consumers {
-        lags.retain(|(group, _)| {
+        lags.retain(|(group, ..)| {
             context
                 .security
                 .allows(&principal, Right::Read, Resource::Group, group)

@@ -1,6 +1,7 @@
 //! Consumer groups.
 
 mod client;
+mod consumer;
 mod edit;
 mod failover;
 mod monitors;

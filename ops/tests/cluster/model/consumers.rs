@@ -1,4 +1,5 @@
-//! Kafka consumers with `read_committed`: one that assigns itself partitions, and a member of a group.
+//! Kafka consumers with `read_committed`: one that assigns itself partitions, and a member of a group
+//! that changes between the two group protocols.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -12,7 +13,8 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
-    JoinGroupRequest, ListOffsetsRequest, OffsetCommitRequest, SyncGroupRequest,
+    ConsumerGroupHeartbeatRequest, JoinGroupRequest, ListOffsetsRequest, OffsetCommitRequest,
+    SyncGroupRequest,
 };
 use kafka_protocol::protocol::StrBytes;
 
@@ -162,6 +164,34 @@ impl Member<'_> {
         Ok(())
     }
 
+    /// Replaces the classic member under the same instance id, which changes the group's protocol.
+    fn join_as_consumer(&mut self, id: &str) -> Result<(), String> {
+        self.id = text(id);
+        self.heartbeat(0)
+    }
+
+    /// With the `consumer` protocol. As the only member, it must always have the partition.
+    fn heartbeat(&mut self, epoch: i32) -> Result<(), String> {
+        let request = ConsumerGroupHeartbeatRequest::default()
+            .with_group_id(text(GROUP))
+            .with_member_id(self.id.clone())
+            .with_member_epoch(epoch)
+            .with_instance_id(Some(text("member")))
+            .with_rebalance_timeout_ms(1000)
+            .with_subscribed_topic_names(Some(vec![text("a")]))
+            .with_topic_partitions((epoch == 0).then(Vec::new));
+        let reply = self.coordinator.call(1, &request, |it| it.error_code)?;
+        self.generation = None;
+        let reply = reply.map_err(|it| it.to_string())?;
+        let topics = reply.assignment.map(|it| it.topic_partitions);
+        if topics.is_some_and(|it| it.first().is_none_or(|it| !it.partitions.contains(&0))) {
+            assert_eq!(epoch, 0, "the only member has lost its partition");
+            return Err("the member has no partition yet".into());
+        }
+        self.generation = Some(reply.member_epoch);
+        Ok(())
+    }
+
     fn commit(&mut self, offset: u64) -> Result<(), String> {
         let partition =
             OffsetCommitRequestPartition::default().with_committed_offset(offset as i64);
@@ -229,7 +259,7 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
     let (log, mut broker) = (LOGS[0], Connection::new(world, rng.usize(..3)));
     // The last commit that was acknowledged, with the number of restores before it.
     let (mut position, mut committed, mut restores) = (None, (0, 0), 0);
-    let mut monitor = Monitor::default();
+    let (mut monitor, mut consumer_id) = (Monitor::default(), None);
     let mut step = || {
         world.persist("the group", |era| {
             // Writers often return first, and may pass its position.
@@ -240,9 +270,24 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
                     std::thread::sleep(Duration::from_millis(50));
                 }
             }
-            if member.generation.is_none() {
-                position = None;
-                member.join()?;
+            // It changes between the two protocols. Each join replaces its earlier self.
+            if rng.u8(..20) == 0 && !world.has_old_nodes.load(Ordering::Relaxed) {
+                consumer_id = consumer_id
+                    .take()
+                    .xor(Some(format!("member-{}", rng.u64(..))));
+                member.generation = None;
+            }
+            position = position.filter(|_| member.generation.is_some());
+            match (member.generation, &consumer_id) {
+                (None, None) => member.join()?,
+                (None, Some(id)) => member.join_as_consumer(id).inspect_err(|_| {
+                    // An earlier process may still hold the instance id, and only a classic join takes it.
+                    if rng.u8(..4) == 0 {
+                        let _ = member.join();
+                    }
+                })?,
+                (Some(epoch), Some(_)) => member.heartbeat(epoch)?,
+                (Some(_), None) => {}
             }
             let from = match position {
                 Some(position) => position,

@@ -147,6 +147,34 @@ fn check_topic_requests(roles: &mut Roles) {
     roles.check("admin", 0, new!(DescribeUserScramCredentialsRequest));
 }
 
+fn check_consumer_requests(roles: &mut Roles) {
+    let join = |group: &str| new!(ConsumerGroupHeartbeatRequest, group_id: text(group), member_id: text("m"), rebalance_timeout_ms: 1000, topic_partitions: Some(vec![]));
+    let named = |group, topic| join(group).with_subscribed_topic_names(Some(vec![text(topic)]));
+    roles.check(MEMBERS, 1, named("app-named", "app"));
+    roles.check("admin", 1, named("app-foreign", "foreign"));
+    roles.check("admin", 1, named("foreign-named", "app"));
+    for (expected, group) in [(MEMBERS, "app-named"), ("admin", "foreign-named")] {
+        roles.check(
+            expected,
+            1,
+            new!(ConsumerGroupDescribeRequest, group_ids: vec![text(group)]),
+        );
+    }
+    // A pattern matches only the topics that the user may read.
+    for (at, expected) in [(1, "reader"), (4, "admin")] {
+        let (role, raw) = &mut roles.connections[at];
+        let request =
+            join(&format!("app-{role}")).with_subscribed_topic_regex(Some(text("foreign")));
+        let found = raw.call(1, &request).assignment.unwrap().topic_partitions;
+        assert_eq!((*role, found.len()), (expected, usize::from(at == 4)));
+    }
+    roles.check(
+        "admin",
+        1,
+        new!(ConsumerGroupDescribeRequest, group_ids: vec![text("app-admin")]),
+    );
+}
+
 fn check_group_requests(roles: &mut Roles) {
     let (group, topic) = (|| text::<GroupId>("app"), || text::<TopicName>("app"));
     let offsets = new!(offset_commit_request::OffsetCommitRequestTopic, name: topic(), partitions: vec![<_>::default()]);
@@ -269,6 +297,8 @@ fn every_request_checks_the_grants_of_the_moment() {
     check_topic_requests(&mut roles);
     check_group_requests(&mut roles);
     check_transaction_requests(&mut roles);
+    roles.connections[4].1.create("foreign", 1, 1, &[]);
+    check_consumer_requests(&mut roles);
     // These reveal nothing about a topic or group that the user cannot see.
     let open = [
         ApiKey::ApiVersions,
@@ -285,8 +315,11 @@ fn every_request_checks_the_grants_of_the_moment() {
         ApiKey::RenewDelegationToken,
         ApiKey::ExpireDelegationToken,
         ApiKey::DescribeDelegationToken,
+        ApiKey::ShareGroupHeartbeat,
     ];
     roles.checked.extend(open.map(|key| key as i16));
+    // StreamsGroupHeartbeat is always refused too.
+    roles.checked.push(88);
     let mut admin = connect("admin");
     for api in admin.call(3, &ApiVersionsRequest::default()).api_keys {
         assert!(

@@ -39,7 +39,9 @@ pub(crate) fn messages(
         }
         // Kafka writes a group only when a rebalance has ended.
         Ok(Record::Members(name, it))
-            if it.parts.is_none() && matches!(it.state, State::Empty | State::Stable) =>
+            if it.parts.is_none()
+                && it.consumers.is_none()
+                && matches!(it.state, State::Empty | State::Stable) =>
         {
             vec![group(name, Some(it))]
         }

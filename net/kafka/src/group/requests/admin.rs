@@ -16,8 +16,6 @@ use crate::group::membership::{Membership, State};
 use crate::group::table::Groups;
 use crate::wire::{Code, code, text};
 
-/// Kafka's name for groups of this protocol.
-const GROUP_TYPE: &str = "classic";
 /// The bits of Kafka's ACL operations: READ, DESCRIBE and DESCRIBE_CONFIGS.
 const READ_OPERATIONS: i32 = 1 << 3 | 1 << 8 | 1 << 10;
 /// DELETE and ALTER_CONFIGS.
@@ -31,12 +29,12 @@ impl Broker {
         types: &[String],
     ) -> ListGroupsResponse {
         let states: BTreeSet<String> = states.iter().map(|it| it.trim().to_lowercase()).collect();
-        let has_type =
-            types.is_empty() || types.iter().any(|it| it.eq_ignore_ascii_case(GROUP_TYPE));
+        let types: BTreeSet<String> = types.iter().map(|it| it.to_lowercase()).collect();
         let listed = self.coordinator.peek(|groups| {
             let all = groups.by_name.iter();
-            all.filter(|(name, _)| has_type && user.on_group(Right::Read, name))
+            all.filter(|(name, _)| user.on_group(Right::Read, name))
                 .map(|(name, it)| listed(name, &it.membership))
+                .filter(|it| types.is_empty() || types.contains(it.group_type.as_str()))
                 .filter(|it| states.is_empty() || states.contains(&it.group_state.to_lowercase()))
                 .collect()
         });
@@ -61,8 +59,8 @@ impl Broker {
             let all = names.iter().filter(|name| seen.insert(*name)).map(|name| {
                 let found = authorize(user, Right::Read, name).and(groups);
                 let mut group = match found.map(|groups| groups.by_name.get(name)) {
-                    Ok(Some(group)) => described(&group.membership),
-                    Ok(None) => missing(name, version),
+                    Ok(Some(it)) if it.membership.consumers.is_none() => described(&it.membership),
+                    Ok(_) => missing(name, version),
                     Err(code) => DescribedGroup::default().with_error_code(code.code()),
                 };
                 if wants_operations && group.error_code == 0 {
@@ -99,7 +97,7 @@ impl Broker {
     }
 }
 
-fn operations(user: &User, group: &str) -> i32 {
+pub(super) fn operations(user: &User, group: &str) -> i32 {
     match user.on_group(Right::Admin, group) {
         true => READ_OPERATIONS | ADMIN_OPERATIONS,
         false => READ_OPERATIONS,
@@ -107,11 +105,12 @@ fn operations(user: &User, group: &str) -> i32 {
 }
 
 fn listed(name: &str, group: &Membership) -> ListedGroup {
+    let (protocol, state) = group.status();
     ListedGroup::default()
         .with_group_id(text(name))
         .with_protocol_type(text(&group.protocol_type))
-        .with_group_state(format!("{:?}", group.state).into())
-        .with_group_type(GROUP_TYPE.into())
+        .with_group_state(state.into())
+        .with_group_type(protocol.into())
 }
 
 fn missing(name: &str, version: i16) -> DescribedGroup {
@@ -120,7 +119,9 @@ fn missing(name: &str, version: i16) -> DescribedGroup {
         ..6 => dead,
         _ => dead
             .with_error_code(Code::GroupIdNotFound.code())
-            .with_error_message(Some(format!("there is no group {name:.200}").into())),
+            .with_error_message(Some(
+                format!("there is no group {name:.200} with the classic protocol").into(),
+            )),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Answers the requests about groups, within the user's grants.
 
 mod admin;
+mod consumer;
 mod members;
 mod offsets;
 
@@ -41,9 +42,10 @@ impl Broker {
             }
             Request::OffsetFetch {
                 groups,
+                members,
                 needs_stable,
             } => {
-                let response = self.fetch_offsets(user, version, groups, needs_stable);
+                let response = self.fetch_offsets(user, version, groups, &members, needs_stable);
                 encode_as(header, version.max(1), response.await)
             }
             Request::OffsetDelete { group, topics } => {
@@ -60,6 +62,18 @@ impl Broker {
                 encode(header, response.await)
             }
             Request::DeleteGroups(names) => encode(header, self.delete_groups(user, &names).await),
+            Request::ConsumerHeartbeat(request) => {
+                let response = self.consumer_heartbeat(user, header, peer, *request);
+                encode(header, response.await)
+            }
+            Request::DescribeConsumers {
+                names,
+                wants_operations,
+            } => {
+                let response = self.describe_consumers(user, &names, wants_operations);
+                encode(header, response.await)
+            }
+            Request::OtherHeartbeat => self.refuse_group_type(header, peer),
         }
     }
 }

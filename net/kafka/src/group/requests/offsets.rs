@@ -23,7 +23,7 @@ use crate::access::User;
 use crate::group::offsets::{Committed, Offsets, Partition};
 use crate::group::table::Groups;
 use crate::names::log_name;
-use crate::wire::group::{Caller, Commit, Selection};
+use crate::wire::group::{Caller, Commit, Members, Selection};
 use crate::wire::request::ByPartition;
 use crate::wire::{Code, code, text};
 
@@ -103,7 +103,9 @@ impl Broker {
         let commit = async |commits| {
             let commit = |it: &mut Groups| it.commit(&owner(user), caller, commits, Instant::now());
             match self.coordinator.with(commit).await {
-                Err(Code::GroupIdNotFound) if version < 9 => Err(Code::IllegalGeneration),
+                Err(Code::GroupIdNotFound | Code::StaleMemberEpoch) if version < 9 => {
+                    Err(Code::IllegalGeneration)
+                }
                 result => result,
             }
         };
@@ -127,9 +129,12 @@ impl Broker {
         user: &User,
         version: i16,
         selections: BTreeMap<String, Selection>,
+        members: &Members,
         needs_stable: bool,
     ) -> OffsetFetchResponse {
-        let fetched = self.read_selections(user, &selections, needs_stable).await;
+        let fetched = self
+            .read_selections(user, &selections, members, needs_stable)
+            .await;
         let mut groups = fetched.unwrap_or_else(|code| {
             let failed = |name: &String| {
                 failed_group(
@@ -159,6 +164,7 @@ impl Broker {
         &self,
         user: &User,
         selections: &BTreeMap<String, Selection>,
+        members: &Members,
         needs_stable: bool,
     ) -> Result<Vec<OffsetFetchResponseGroup>, Code> {
         let measure = |groups: &Groups| {
@@ -178,7 +184,12 @@ impl Broker {
                 unstable.extend(pending.filter(|(name, _)| selections.contains_key(*name)));
             }
             let all = selections.iter().map(|(name, selection)| {
-                if let Err(code) = authorize(user, Right::Read, name) {
+                let group = groups.by_name.get(name);
+                let asker =
+                    group.and_then(|it| it.membership.consumers.as_ref().zip(members.get(name)));
+                let is_member =
+                    asker.map_or(Ok(()), |(it, (id, epoch))| it.check_fetch(id, *epoch));
+                if let Err(code) = authorize(user, Right::Read, name).and(is_member) {
                     return failed_group(name, code);
                 }
                 let none = Offsets::default();

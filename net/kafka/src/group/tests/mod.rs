@@ -1,6 +1,8 @@
 //! The groups and their log, without I/O and on a simulated clock.
 
+mod consumer;
 mod limits;
+mod ownership;
 mod protocol;
 mod recovery;
 mod view;

@@ -300,7 +300,9 @@ impl Groups {
         now: Millis,
     ) -> Result<(), Code> {
         let is_member = match self.by_name.get(&caller.group) {
-            Some(group) => group.membership.check_transactional_commit(caller),
+            Some(group) => group
+                .membership
+                .check_transactional_commit(caller, commits.keys()),
             None if caller.group.len() > NAME_SIZE_MAX => Err(Code::InvalidGroupId),
             None if caller.generation >= 0 => Err(Code::IllegalGeneration),
             None => Ok(()),

@@ -34,8 +34,8 @@ func main() {
 	codecs := []kgo.CompressionCodec{kgo.SnappyCompression(), kgo.ZstdCompression()}
 	for round, codec := range codecs {
 		produce(ctx, codec, round*count)
-		// The second member starts at the offsets that the first one committed.
-		consume(ctx, round*count)
+		// The second member starts at the offsets that the first one committed, with the other protocol.
+		consume(ctx, admin, round*count, round == 0)
 	}
 	inspect(ctx, admin, int64(len(codecs)*count))
 	transact(ctx, admin)
@@ -79,9 +79,13 @@ func produce(ctx context.Context, codec kgo.CompressionCodec, first int) {
 }
 
 // consume expects the numbers from first on in every partition, and commits.
-func consume(ctx context.Context, first int) {
-	consumer := connect(kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
-		kgo.FetchMaxWait(100*time.Millisecond))
+func consume(ctx context.Context, admin *kadm.Client, first int, usesConsumerProtocol bool) {
+	options := []kgo.Opt{kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
+		kgo.FetchMaxWait(100 * time.Millisecond)}
+	if usesConsumerProtocol {
+		options = append(options, kgo.ServerSideBalancer())
+	}
+	consumer := connect(options...)
 	defer consumer.Close()
 	var seen [partitions]int
 	for total := 0; total < partitions*count; {
@@ -94,6 +98,8 @@ func consume(ctx context.Context, first int) {
 		}
 	}
 	ok(consumer.CommitUncommittedOffsets(ctx))
+	described := must(admin.DescribeConsumerGroups(ctx, group))[group]
+	equal("the group has the consumer protocol", len(described.Members) == 1, usesConsumerProtocol)
 }
 
 // transact aborts and commits, and expects an epoch for each transaction.

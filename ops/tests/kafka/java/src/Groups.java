@@ -1,16 +1,36 @@
 import java.util.*;
+import java.util.concurrent.Callable;
 import org.apache.kafka.clients.admin.*;
 import org.apache.kafka.clients.consumer.*;
 import org.apache.kafka.common.*;
 
-/** Consumer groups and their offsets, through the consumer and the admin client. */
-final class Groups extends Suite {
-    private final TopicPartition first = new TopicPartition("consumed", 0);
-    private final TopicPartition second = new TopicPartition("consumed", 1);
-    private final TopicPartition other = new TopicPartition("unsubscribed", 0);
+/** Consumer groups and their offsets, through the consumer and the admin client. They run with each protocol. */
+abstract class Groups extends Suite {
+    final TopicPartition first;
+    final TopicPartition second;
+    final TopicPartition other;
+    private final String protocol;
+    private final String app;
+    private final String fixed;
 
-    Groups(String broker) {
-        super(broker);
+    /** The names of topics and groups end with {@code suffix}. */
+    Groups(String broker, String subject, String protocol, String suffix) {
+        super(broker, subject);
+        this.protocol = protocol;
+        app = "app" + suffix;
+        fixed = "static" + suffix;
+        first = new TopicPartition("consumed" + suffix, 0);
+        second = new TopicPartition(first.topic(), 1);
+        other = new TopicPartition("unsubscribed" + suffix, 0);
+    }
+
+    /** Adds the scenarios that do not depend on the protocol, or need this one. */
+    abstract void ownScenarios() throws Exception;
+
+    final KafkaConsumer<String, String> member(String group, String... settings) {
+        var all = new ArrayList<>(List.of("group.id=" + group, "group.protocol=" + protocol));
+        all.addAll(List.of(settings));
+        return consumer(all.toArray(String[]::new));
     }
 
     @Override
@@ -20,103 +40,95 @@ final class Groups extends Suite {
         fill(first, 1, 2, 3);
         activeGroup();
         emptyGroup();
-        offsetsWithoutMembers();
-        otherConsumers();
+        staticMember();
+        transactionalOffsets();
+        ownScenarios();
     }
 
     private void activeGroup() throws Exception {
-        try (var consumer = consumer("group.id=app", "client.id=reader")) {
+        try (var consumer = member(app, "client.id=reader")) {
             consumer.subscribe(List.of(first.topic()));
             check("consume", () -> sorted(poll(consumer, 3), ConsumerRecord::value));
-            check("nothing committed", () -> offsets("app"));
+            check("nothing committed", () -> offsets(app));
             consumer.commitSync(Map.of(first, new OffsetAndMetadata(2, Optional.of(0), "note"),
                     second, new OffsetAndMetadata(0), other, new OffsetAndMetadata(9)));
-            check("committed", () -> offsets("app"));
-            check("describe active", () -> group("app"));
-            check("list active", () -> listed("app", new ListGroupsOptions()));
+            check("committed", () -> offsets(app));
+            check("describe active", () -> group(app));
+            check("list active", () -> listed(app, new ListGroupsOptions()));
             for (GroupState state : List.of(GroupState.STABLE, GroupState.EMPTY)) {
                 check("list in state " + state,
-                        () -> listed("app", new ListGroupsOptions().inGroupStates(Set.of(state))));
+                        () -> listed(app, new ListGroupsOptions().inGroupStates(Set.of(state))));
             }
             for (GroupType type : List.of(GroupType.CLASSIC, GroupType.CONSUMER)) {
-                check("list of type " + type, () -> listed("app", new ListGroupsOptions().withTypes(Set.of(type))));
+                check("list of type " + type, () -> listed(app, new ListGroupsOptions().withTypes(Set.of(type))));
             }
-            check("delete active", () -> admin.deleteConsumerGroups(List.of("app")).all());
-            check("alter offsets of active", () -> commit("app", first, new OffsetAndMetadata(1)));
-            check("delete a subscribed offset", () -> deleteOffset("app", first));
-            check("delete an unsubscribed offset", () -> deleteOffset("app", other));
+            check("delete active", () -> admin.deleteConsumerGroups(List.of(app)).all());
+            check("alter offsets of active", () -> commit(app, first, new OffsetAndMetadata(1)));
+            check("delete a subscribed offset", () -> deleteOffset(app, first));
+            check("delete an unsubscribed offset", () -> deleteOffset(app, other));
         }
     }
 
     private void emptyGroup() {
-        check("describe empty", () -> group("app"));
+        check("describe empty", () -> group(app));
         check("resume", () -> {
-            try (var consumer = consumer("group.id=app")) {
+            try (var consumer = member(app)) {
                 consumer.subscribe(List.of(first.topic()));
                 return poll(consumer, 1).get(0).offset();
             }
         });
-        check("delete an offset", () -> deleteOffset("app", second));
-        check("delete an offset again", () -> deleteOffset("app", second));
-        check("delete an offset of an unknown topic", () -> deleteOffset("app", new TopicPartition("absent", 0)));
-        check("delete empty", () -> admin.deleteConsumerGroups(List.of("app")).all());
-        check("offsets of unknown", () -> offsets("app"));
-        check("describe unknown", () -> group("app"));
-        check("list unknown", () -> listed("app", new ListGroupsOptions()));
-        check("delete unknown", () -> admin.deleteConsumerGroups(List.of("app")).all());
-        check("delete an offset of unknown", () -> deleteOffset("app", first));
+        check("delete an offset", () -> deleteOffset(app, second));
+        check("delete an offset again", () -> deleteOffset(app, second));
+        check("delete an offset of an unknown topic", () -> deleteOffset(app, new TopicPartition("absent", 0)));
+        check("delete empty", () -> admin.deleteConsumerGroups(List.of(app)).all());
+        check("offsets of unknown", () -> offsets(app));
+        check("describe unknown", () -> group(app));
+        check("list unknown", () -> listed(app, new ListGroupsOptions()));
+        check("delete unknown", () -> admin.deleteConsumerGroups(List.of(app)).all());
+        check("delete an offset of unknown", () -> deleteOffset(app, first));
     }
 
-    private void offsetsWithoutMembers() throws Exception {
-        check("commit without members", () -> commit("plain", first, new OffsetAndMetadata(77, Optional.of(5), "")));
-        check("describe without members", () -> group("plain"));
-        check("list without members", () -> listed("plain", new ListGroupsOptions()));
-        for (int size : new int[] {4096, 4097}) {
-            var offset = Map.of(second, new OffsetAndMetadata(1, "m".repeat(size)));
-            check("metadata of " + size + " bytes", () -> admin.alterConsumerGroupOffsets("verbose", offset).all());
-        }
-        check("offsets of two groups at once", () -> {
-            var spec = new ListConsumerGroupOffsetsSpec().topicPartitions(List.of(first));
-            return new TreeMap<>(admin.listConsumerGroupOffsets(Map.of("plain", spec, "app", spec)).all().get());
-        });
-        check("name of 1,000 characters", () -> commit("g".repeat(1000), first, new OffsetAndMetadata(1)));
-        check("name with spaces and slashes", () -> commit("a b/c", first, new OffsetAndMetadata(1)));
-        var doomed = create("doomed", 1);
-        commit("plain", doomed, new OffsetAndMetadata(1));
-        delete(doomed.topic());
-        create(doomed.topic(), 1);
-        check("offsets after a topic was recreated", () -> offsets("plain"));
-    }
-
-    private void otherConsumers() {
-        String sticky = "partition.assignment.strategy=" + CooperativeStickyAssignor.class.getName();
-        check("cooperative assignor", () -> consume("group.id=sticky", sticky));
-        check("static member", () -> consume("group.id=static", "group.instance.id=one", "client.id=reader"));
-        check("static member stays after closing", () -> group("static"));
-        check("static member restarts", () -> consume("group.id=static", "group.instance.id=one"));
+    private void staticMember() {
+        check("static member", () -> consume(fixed, "group.instance.id=one", "client.id=reader"));
+        check("static member stays after closing", () -> group(fixed));
+        check("static member restarts", () -> consume(fixed, "group.instance.id=one"));
         for (String instance : List.of("two", "one")) {
             var options = new RemoveMembersFromConsumerGroupOptions(List.of(new MemberToRemove(instance)));
             check("remove static member " + instance,
-                    () -> admin.removeMembersFromConsumerGroup("static", options).all());
+                    () -> admin.removeMembersFromConsumerGroup(fixed, options).all());
         }
-        check("describe after removal", () -> group("static"));
-        check("group.protocol=consumer", () -> {
-            try (var consumer = consumer("group.id=modern", "group.protocol=consumer")) {
-                consumer.subscribe(List.of(first.topic()));
-                return poll(consumer, 3).size();
-            }
-        });
-        check("share group", () -> admin.describeShareGroups(List.of("shared")).all());
+        check("describe after removal", () -> group(fixed));
     }
 
-    private String consume(String... settings) throws Exception {
-        try (var consumer = consumer(settings)) {
+    private void transactionalOffsets() throws Exception {
+        try (var producer = producer("transactional.id=" + app)) {
+            producer.initTransactions();
+            var metadata = new ConsumerGroupMetadata[1];
+            Callable<Object> send = () -> {
+                producer.beginTransaction();
+                producer.sendOffsetsToTransaction(Map.of(first, new OffsetAndMetadata(3)), metadata[0]);
+                producer.commitTransaction();
+                await(() -> !offsets(app).isEmpty());
+                return offsets(app);
+            };
+            try (var consumer = member(app)) {
+                consumer.subscribe(List.of(first.topic()));
+                poll(consumer, 3);
+                metadata[0] = consumer.groupMetadata();
+                check("offsets in a transaction", send);
+            }
+            check("offsets of a former member in a transaction", send);
+        }
+    }
+
+    final String consume(String group, String... settings) throws Exception {
+        try (var consumer = member(group, settings)) {
             consumer.subscribe(List.of(first.topic()));
             return poll(consumer, 3).size() + " records in generation " + consumer.groupMetadata().generationId();
         }
     }
 
-    private List<String> commit(String group, TopicPartition partition, OffsetAndMetadata offset) throws Exception {
+    final List<String> commit(String group, TopicPartition partition, OffsetAndMetadata offset) throws Exception {
         admin.alterConsumerGroupOffsets(group, Map.of(partition, offset)).all().get();
         return offsets(group);
     }
@@ -126,13 +138,13 @@ final class Groups extends Suite {
         return offsets(group);
     }
 
-    private List<String> offsets(String group) throws Exception {
+    final List<String> offsets(String group) throws Exception {
         return sorted(admin.listConsumerGroupOffsets(group).partitionsToOffsetAndMetadata().get().entrySet(),
                 it -> it.getKey() + "=" + it.getValue().offset() + " epoch " + it.getValue().leaderEpoch().orElse(-1)
                         + " '" + it.getValue().metadata() + "'");
     }
 
-    private String group(String name) throws Exception {
+    final String group(String name) throws Exception {
         var found = admin.describeConsumerGroups(List.of(name)).all().get().get(name);
         return found.groupState() + " " + found.type() + " '" + found.partitionAssignor() + "' simple "
                 + found.isSimpleConsumerGroup() + " " + sorted(found.members(), it -> it.clientId() + " "
@@ -140,7 +152,7 @@ final class Groups extends Suite {
                 + sorted(it.assignment().topicPartitions(), String::valueOf));
     }
 
-    private List<String> listed(String name, ListGroupsOptions options) throws Exception {
+    final List<String> listed(String name, ListGroupsOptions options) throws Exception {
         return admin.listGroups(options).all().get().stream().filter(it -> it.groupId().equals(name))
                 .map(it -> it.groupState().orElse(null) + " " + it.type().orElse(null) + " '" + it.protocol() + "'")
                 .toList();

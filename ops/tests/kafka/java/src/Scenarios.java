@@ -14,7 +14,8 @@ final class Scenarios {
         new Tools(broker).run().forEach(out::println);
         var running = new ArrayList<CompletableFuture<List<String>>>();
         for (Suite suite : List.of(new Produce(broker), new Fetch(broker), new Topics(broker), new Settings(broker),
-                new Groups(broker), new Membership(broker), new Transactions(broker), new Compaction(broker),
+                new ClassicGroups(broker), new ConsumerGroups(broker), new Membership(broker), new Heartbeats(broker),
+                new Transactions(broker), new Compaction(broker),
                 new Large(broker), new Cluster(broker), new Monitors(broker))) {
             running.add(CompletableFuture.supplyAsync(suite::run, task -> new Thread(task).start()));
         }

@@ -142,6 +142,7 @@ final class Settings extends Suite {
         // Those that clients and frameworks read.
         for (String name : List.of("auto.create.topics.enable", "num.partitions", "default.replication.factor",
                 "message.max.bytes", "log.cleanup.policy", "log.message.timestamp.type", "delete.topic.enable",
+                "group.consumer.session.timeout.ms", "group.consumer.heartbeat.interval.ms",
                 "group.min.session.timeout.ms", "group.max.session.timeout.ms", "offsets.retention.minutes",
                 "min.insync.replicas", "log.retention.bytes", "log.retention.hours", "compression.type",
                 "log.cleaner.delete.retention.ms", "unclean.leader.election.enable", "transaction.max.timeout.ms",

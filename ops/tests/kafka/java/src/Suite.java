@@ -17,12 +17,18 @@ abstract class Suite {
     final String broker;
     final Admin admin;
     final Wire wire;
-    private final String subject = getClass().getName().toLowerCase(Locale.ROOT);
+    private final String subject;
     private final List<String> lines = new ArrayList<>();
     private int marks;
 
     Suite(String broker) {
+        this(broker, null);
+    }
+
+    /** The subject starts each line. By default, it is the name of the class. */
+    Suite(String broker, String subject) {
         this.broker = broker;
+        this.subject = subject == null ? getClass().getName().toLowerCase(Locale.ROOT) : subject;
         admin = Admin.create(Map.of("bootstrap.servers", broker, "retry.backoff.ms", 10));
         wire = new Wire(broker);
     }

@@ -20,6 +20,7 @@ final class Tools extends Suite {
     private static final String[][] VARYING = {
         {"TopicId: (?!A{22})\\S+", "TopicId: ID"},
         {"reader-[-0-9a-f]+", "MEMBER"},
+        {"(?<!\\S)[-\\w]{22}(?= +/127)", "MEMBER"},
         {"/?127[.0-9]+(:\\d+)?", "ADDRESS"},
         {"\"logDir\":\"[^\"]*\"", "\"logDir\":DIR"},
         {"\"log_dirs\":\\[\"/[^\"]*\"", "\"log_dirs\":[DIR"},
@@ -50,6 +51,7 @@ final class Tools extends Suite {
         offsetsAndSizes();
         reassignments();
         groups();
+        consumerProtocol();
         transactions();
     }
 
@@ -161,6 +163,25 @@ final class Tools extends Suite {
         tool("consumer-groups --delete --group team");
         tool("consumer-groups --describe --group team");
         tool("consumer-groups --delete --group team");
+    }
+
+    private void consumerProtocol() throws Exception {
+        try (var consumer = consumer("group.id=crew", "client.id=reader", "group.protocol=consumer")) {
+            consumer.subscribe(List.of("tool"));
+            poll(consumer, 5);
+            consumer.commitSync(Map.of(new TopicPartition("tool", 0), new OffsetAndMetadata(1, Optional.of(0), "")));
+            for (String options : List.of(" --state", " --type consumer", " --type classic")) {
+                tool("consumer-groups --list" + options);
+            }
+            for (String options : List.of("", " --members", " --members --verbose", " --state", " --state --verbose")) {
+                tool("consumer-groups --describe --group crew" + options);
+            }
+            tool("consumer-groups --delete --group crew");
+            tool("consumer-groups --reset-offsets --group crew --topic tool --to-earliest --execute");
+        }
+        tool("consumer-groups --describe --group crew --state");
+        tool("consumer-groups --reset-offsets --group crew --topic tool --to-latest --execute");
+        tool("consumer-groups --delete --group crew");
     }
 
     private void transactions() throws Exception {
