@@ -80,9 +80,11 @@ fn range(counts: &BTreeMap<GroupId, i32>, readers: &[Reader<'_>]) -> Vec<Vec<Par
 struct Shares<'a> {
     targets: Vec<Vec<Part>>,
     class_of: Vec<usize>,
-    /// Its topics, and the count and position of each member.
-    classes: Vec<(&'a BTreeSet<GroupId>, BTreeSet<(usize, usize)>)>,
+    classes: Vec<(&'a BTreeSet<GroupId>, Loads)>,
 }
+
+/// The count of partitions and the position of each member of a class.
+type Loads = BTreeSet<(usize, usize)>;
 
 fn uniform(counts: &BTreeMap<GroupId, i32>, readers: &[Reader<'_>]) -> Vec<Vec<Part>> {
     let mut shares = Shares {
