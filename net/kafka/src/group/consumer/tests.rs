@@ -82,13 +82,13 @@ fn uniform_evens_out_different_subscriptions_and_then_moves_nothing() {
 
 #[test]
 fn range_splits_topics_of_equal_size_alike() {
-    let counts = BTreeMap::from([(GroupId(1), 5), (GroupId(2), 5)]);
+    let counts = BTreeMap::from([(GroupId(1), 4), (GroupId(2), 4)]);
     let mut members = vec![(counts.keys().copied().collect(), BTreeSet::new()); 3];
     assign(Assignor::Range, &counts, &mut members);
     let indexes = members
         .iter()
         .map(|it| it.1.iter().map(|it| it.1).collect());
-    let expected = [vec![0, 1, 0, 1], vec![2, 3, 2, 3], vec![4, 4]];
+    let expected = [vec![0, 1, 0, 1], vec![2, 2], vec![3, 3]];
     assert_eq!(indexes.collect::<Vec<Vec<i32>>>(), expected);
 }
 
