@@ -80,19 +80,28 @@ impl Brokers {
     /// Waits until no transaction is open, and checks what a `read_committed` consumer gets.
     #[track_caller]
     fn assert_committed(&self, expected: &str) {
-        let request = fetch("t", &[0; 3], 1 << 20).with_isolation_level(1);
-        let answer = self.ask(12, &request.with_max_wait_ms(0), |it| {
-            let mut all = it.responses[0].partitions.iter();
-            let is_stable = all.all(|it| {
-                let end = records(it).last().map_or(0, |it| it.offset + 1);
-                it.error_code == 0 && end == it.high_watermark
+        let mut partitions = vec![(Vec::<Record>::new(), Vec::new()); 3];
+        // After a restart, one reply may hold only some of the records.
+        eventually("all records are read, and stable", || {
+            let end = |read: &[Record]| read.last().map_or(0, |it| it.offset + 1);
+            let offsets = Vec::from_iter(partitions.iter().map(|it| end(&it.0)));
+            let request = fetch("t", &offsets, 1 << 20).with_isolation_level(1);
+            let answer = self.ask(12, &request.with_max_wait_ms(0), |it| {
+                let mut codes = it.responses[0].partitions.iter().map(|it| it.error_code);
+                codes.find(|it| *it != 0).unwrap_or(0)
             });
-            i16::from(!is_stable) * Code::OffsetNotAvailable.code()
+            let mut is_whole = true;
+            let replies = answer.unwrap().1.responses.remove(0).partitions;
+            for ((read, aborted), reply) in partitions.iter_mut().zip(replies) {
+                read.extend(records(&reply));
+                is_whole &= end(read) == reply.high_watermark;
+                aborted.extend(reply.aborted_transactions.into_iter().flatten());
+            }
+            is_whole
         });
-        for partition in &answer.unwrap().1.responses[0].partitions {
-            let aborted = partition.aborted_transactions.as_deref().unwrap_or(&[]);
+        for (index, (read, aborted)) in partitions.into_iter().enumerate() {
             let (mut starts, mut values) = (BTreeMap::new(), Vec::new());
-            for it in records(partition) {
+            for it in read {
                 let start = *starts.entry(it.producer_id).or_insert(0);
                 let is_aborted = aborted.iter().any(|aborted| {
                     aborted.producer_id == it.producer_id
@@ -104,7 +113,7 @@ impl Brokers {
                     values.push(String::from_utf8(it.value.unwrap().into()).unwrap());
                 }
             }
-            assert_eq!(values.join(" "), expected, "{}", partition.partition_index);
+            assert_eq!(values.join(" "), expected, "{index}");
         }
     }
 }
