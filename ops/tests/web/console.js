@@ -124,7 +124,7 @@ await withPage(
     await page.waitForURL(/before=1066$/);
 
     await page.click("nav a:text('Consumer groups')");
-    await see(page, "#consumer-groups tr", `${MARKUP}/?#%1,05601ordersEmpty`);
+    await see(page, "#consumer-groups tr", `${MARKUP}/?#%1,05601orders Empty`);
     await checkPhone(page, "groups");
     await page.click("#consumer-groups a");
     await see(page, "#partitions tr", /^orders1101,0661,056/);
