@@ -33,6 +33,7 @@ spec:
     - { name: ringwood, port: 7401 }
     - { name: gossip, port: 7401, protocol: UDP }
     - { name: http, port: 9401 }
+    - { name: kafka, port: 9092 }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -95,10 +96,28 @@ spec:
                 fieldRef: { fieldPath: metadata.name }
             - name: RINGWOOD_ADDRESS
               value: $(RINGWOOD_NODE).ringwood:7401
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: { fieldPath: metadata.namespace }
+            - name: HOST_IP
+              valueFrom:
+                fieldRef: { fieldPath: status.hostIP }
+            # Kafka clients in any namespace.
+            - name: RINGWOOD_SERVE_KAFKA
+              value: 0.0.0.0:9092
+            - name: RINGWOOD_SERVE_KAFKA_ADVERTISE
+              value: $(RINGWOOD_NODE).ringwood.$(NAMESPACE).svc:9092
+            # Kafka clients outside, once kubernetes-outside.yaml is applied.
+            - name: RINGWOOD_SERVE_KAFKA_LISTENER
+              value: outside=0.0.0.0:9094
+            - name: RINGWOOD_SERVE_KAFKA_LISTENER_ADVERTISE
+              value: outside=$(HOST_IP):30094
           ports:
             - { name: ringwood, containerPort: 7401 }
             - { name: gossip, containerPort: 7401, protocol: UDP }
             - { name: http, containerPort: 9401 }
+            - { name: kafka, containerPort: 9092 }
+            - { name: kafka-outside, containerPort: 9094 }
           startupProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 2
@@ -124,9 +143,12 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/ringwood }
             - { name: settings, mountPath: /etc/ringwood, readOnly: true }
+            - { name: tls, mountPath: /etc/ringwood-tls, readOnly: true }
       volumes:
         - name: settings
           configMap: { name: ringwood-settings }
+        - name: tls
+          secret: { secretName: ringwood-tls, optional: true }
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         Err(stopped) => return print_clap_error(stopped).into(),
     };
     match &cli.verb {
-        Verb::Serve(args) => args.logging.install(),
+        Verb::Serve(args) if !args.settings.check => args.logging.install(),
         Verb::Dev(args) => args.logging.install(),
         _ => {}
     }

@@ -46,9 +46,9 @@ const KAFKA: &[&str] = &[
     "names",
     "access scram settings stalls survey tails",
     "follower",
-    "memory partition wire",
+    "memory partition port wire",
     // The crate root's state and constants. A method of `Broker` belongs to the module that defines it.
-    "Broker Common Counters lock APPEND_TIMEOUT CATALOG_TIMEOUT CONNECTION_COUNT_MAX RETRY_PAUSE THREAD_NAME",
+    "Broker Common Counted Counters lock APPEND_TIMEOUT CATALOG_TIMEOUT CONNECTION_COUNT_MAX RETRY_PAUSE THREAD_NAME",
 ];
 const BENCH: &[&str] = &[
     "html",

@@ -7,6 +7,7 @@ use ringwood_core::catalog::access::{Need, Principal, Resource, Right};
 use ringwood_net::security::Security;
 
 use crate::memory::Owner;
+use crate::port::Port;
 use crate::wire::Code;
 
 /// Kafka's operations, as bits of an "authorized operations" field.
@@ -29,11 +30,13 @@ pub(crate) struct User {
     pub(crate) owner: Owner,
     /// Numbers the connections in the order of their logins.
     pub(crate) connection: u64,
+    /// Where it has connected.
+    pub(crate) port: Arc<Port>,
     security: Security,
 }
 
 impl User {
-    pub(crate) fn new(principal: Principal, security: &Security) -> Self {
+    pub(crate) fn new(principal: Principal, port: &Arc<Port>, security: &Security) -> Self {
         static LOGIN_COUNT: AtomicU64 = AtomicU64::new(0);
         Self {
             connection: LOGIN_COUNT.fetch_add(1, Ordering::Relaxed),
@@ -42,6 +45,7 @@ impl User {
                 _ => Owner::Anonymous,
             },
             principal: Arc::new(principal),
+            port: Arc::clone(port),
             security: security.clone(),
         }
     }

@@ -105,7 +105,7 @@ impl Broker {
             }
             // The empty name stands for the dynamic defaults of all brokers.
             RESOURCE_BROKER if name.is_empty() => Ok(Vec::new()),
-            RESOURCE_BROKER => self.broker_entries(name),
+            RESOURCE_BROKER => self.broker_entries(&user.port, name),
             _ => Err(Error::new(
                 Code::InvalidRequest,
                 "only topics and brokers have settings",

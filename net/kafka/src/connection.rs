@@ -6,10 +6,12 @@ mod enlist;
 use std::cell::Cell;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_protocol::messages::ApiKey;
+use kafka_protocol::messages::{ApiKey, BrokerId};
+use kafka_protocol::protocol::StrBytes;
 use ringwood_net::security::{Principal, handshake_failure};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
@@ -24,8 +26,10 @@ use crate::dispatch::{api_versions, is_change};
 use crate::fetch::Fetcher;
 use crate::login::{Login, Reply};
 use crate::memory::{Charge, ELEMENT_SIZE, Owner};
+use crate::port::{Method, Port};
 use crate::produce::{Producer, Submitted};
 use crate::stalls::Announced;
+use crate::survey::broker_id;
 use crate::wire::reader::Reader;
 use crate::wire::request::{self, Header, Query, Request};
 use crate::wire::slices::Slices;
@@ -35,6 +39,8 @@ const REQUEST_SIZE_MAX: usize = 32 << 20;
 /// The bytes of requests that a connection may hold outside the budget, so that heartbeats always
 /// get through. It also limits a request before the login.
 const ALLOWANCE: usize = 4 << 10;
+/// The limit for the request that carries a token, which may list many groups.
+const TOKEN_REQUEST_SIZE_MAX: usize = 32 << 10;
 /// Requests that are read ahead of the replies.
 const PIPELINE_COUNT_MAX: usize = 16;
 /// How long a client may hold scarce memory with a half-sent request or an unread reply. With its
@@ -50,6 +56,7 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 struct Connection<'a> {
     broker: &'a Broker,
     peer: IpAddr,
+    port: Arc<Port>,
     allowance: Semaphore,
 }
 
@@ -70,18 +77,19 @@ enum Work {
 
 /// Serves a connection, and closes it unless it authenticates in time.
 pub(crate) async fn serve(
-    broker: Rc<Broker>,
+    broker: &Broker,
     stream: TcpStream,
     peer: IpAddr,
+    port: Arc<Port>,
     is_pending: Rc<Cell<bool>>,
 ) {
-    let login = Login::new(peer, Rc::clone(&is_pending));
+    let login = Login::new(peer, port, Rc::clone(&is_pending));
     let overdue = async {
         sleep(LOGIN_TIMEOUT).await;
         is_pending.get()
     };
     tokio::select! {
-        _ = accept(&broker, stream, login) => {}
+        _ = accept(broker, stream, login) => {}
         true = overdue => {}
     }
 }
@@ -90,14 +98,15 @@ pub(crate) async fn serve(
 async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login) -> Option<()> {
     let _ = stream.set_nodelay(true);
     let (security, mut first) = (&broker.security, [0]);
-    if security.server_config().is_some() {
+    let config = login.port.server_config(security);
+    if config.is_some() {
         stream
             .peek(&mut first)
             .await
             .ok()
             .filter(|count| *count > 0)?;
     }
-    match security.server_config() {
+    match config {
         Some(config) if first == [HANDSHAKE_RECORD] => {
             let accepted = Box::pin(TlsAcceptor::from(config).accept(stream)).await;
             let stream = accepted
@@ -105,14 +114,15 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login) -> Opt
                     handshake_failure(&error).map(|cause| login.report(broker, &cause))
                 })
                 .ok()?;
-            login.set_principal(
-                broker,
-                security.principal(stream.get_ref().1.peer_certificates().unwrap_or_default()),
-            );
+            login.is_encrypted = true;
+            if login.port.accepts(Method::Certificate, security) {
+                let chain = stream.get_ref().1.peer_certificates();
+                login.set_principal(broker, security.principal(chain.unwrap_or_default()));
+            }
             let (reader, writer) = tokio::io::split(stream);
             serve_requests(broker, reader, writer, login).await;
         }
-        _ if security.accepts_plaintext() => {
+        _ if login.port.accepts(Method::Plaintext, security) => {
             login.set_principal(broker, Some(Principal::Anonymous));
             let (reader, writer) = stream.split();
             serve_requests(broker, reader, writer, login).await;
@@ -137,6 +147,7 @@ async fn serve_requests(
     let connection = Connection {
         broker,
         peer: login.peer,
+        port: Arc::clone(&login.port),
         allowance: Semaphore::new(ALLOWANCE),
     };
     let (queue, queued) = mpsc::channel(PIPELINE_COUNT_MAX);
@@ -182,25 +193,35 @@ impl Connection<'_> {
         let mut reader = BufReader::with_capacity(ALLOWANCE, reader);
         loop {
             let size = reader.read_u32().await.ok()? as usize;
-            if size > ALLOWANCE {
+            // A connection has one such request at a time, and holds it outside the budget.
+            let is_token = login.awaits_token();
+            if is_token && size > TOKEN_REQUEST_SIZE_MAX {
+                return self.refuse("its token exceeds 32 KiB");
+            }
+            if size > ALLOWANCE && !is_token {
                 login.user(broker)?;
             }
             if size > REQUEST_SIZE_MAX {
                 return self
                     .refuse("the request exceeds 32 MiB, or is not a plaintext Kafka request");
             }
-            let mut memory = self.reserve(size, login.owner().as_ref()).await?;
+            let reserved = if is_token { size.min(ALLOWANCE) } else { size };
+            let mut memory = self.reserve(reserved, login.owner().as_ref()).await?;
             let owner = login.owner().unwrap_or(Owner::Anonymous);
             let bytes = self
                 .transfer(&owner, size, read_exact(&mut reader, size))
                 .await?;
             let (header, mut body) =
                 request::decode_header(bytes).map_or_else(|cause| self.refuse(&cause), Some)?;
+            if is_token && header.key != ApiKey::SaslAuthenticate {
+                return self.refuse("it sent another request during its login");
+            }
             let work = match header.key {
                 ApiKey::ApiVersions => Work::ApiVersions,
                 ApiKey::Produce | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
                     match self.decode(&header, &mut body)? {
-                        Request::Produce(request) => {
+                        Request::Produce(mut request) => {
+                            request.follows_leaders &= broker.survey.is_everywhere(&self.port.name);
                             let user = login.user(broker)?;
                             let elements = body.element_count() * ELEMENT_SIZE;
                             memory.1.set(size + elements);
@@ -213,7 +234,8 @@ impl Connection<'_> {
                             Work::Produce(submitted)
                         }
                         Request::Sasl(request) => {
-                            Work::Sasl(login.on_sasl(broker, header.version, request))
+                            let reply = login.on_sasl(broker, header.version, request);
+                            Work::Sasl(Box::pin(reply).await?)
                         }
                         Request::Query(_) => return None,
                     }
@@ -309,7 +331,9 @@ impl Connection<'_> {
                 Work::Produce(mut submitted) => {
                     _window = std::mem::take(&mut submitted.window);
                     let wants_reply = submitted.wants_reply;
-                    let response = Box::pin(submitted.finish(self.broker)).await;
+                    let mut response = Box::pin(submitted.finish(self.broker)).await;
+                    (response.node_endpoints)
+                        .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
                     let mut partitions = response
                         .responses
                         .iter()
@@ -361,19 +385,35 @@ impl Connection<'_> {
         fetcher: &mut Fetcher,
         charge: &mut Charge,
     ) -> Option<Slices> {
-        let Query::Fetch(request) = query else {
+        let Query::Fetch(mut request) = query else {
             return self
                 .broker
                 .route(header, self.peer, query, user)
                 .await
                 .map(Slices::from);
         };
+        // A consumer that is sent to a broker that it cannot reach would never get a record.
+        if !self.broker.survey.is_everywhere(&self.port.name) {
+            (request.follows_leaders, request.rack) = (false, String::new());
+        }
         let mut records = self.broker.memory.records.charge(&user.owner, 0);
-        let (response, slices) = (self.broker)
+        let (mut response, slices) = (self.broker)
             .fetch_with_view(fetcher, user, request, &mut records)
             .await;
         *charge = records;
+        (response.node_endpoints)
+            .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
         wire::fetch::encode(header, &response, slices)
+    }
+
+    /// Replaces a broker's default address in a hint with that of this port. False if it has none.
+    fn readdress(&self, broker: BrokerId, host: &mut StrBytes, number: &mut i32) -> bool {
+        let survey = &self.broker.survey;
+        let found = survey.find_address(&self.port.name, |node| broker_id(node) == broker);
+        found.is_some_and(|it| {
+            (*host, *number) = (it.0.into(), it.1.into());
+            true
+        })
     }
 }
 

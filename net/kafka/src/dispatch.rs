@@ -97,7 +97,8 @@ impl Broker {
             ),
             Query::FindCoordinator { kind, keys } => encode(
                 header,
-                self.find_coordinator(peer, version, kind, keys).await,
+                self.find_coordinator(peer, &user.port, version, kind, keys)
+                    .await,
             ),
             Query::InitProducerId => {
                 let id = produce::new_producer_id().into();

@@ -15,6 +15,7 @@
 //! | module | job |
 //! | --- | --- |
 //! | `wire` | bounded decoding of requests and record batches; Fetch responses as slices |
+//! | `port` | the addresses and the security of each port |
 //! | `threads`, `route` | which thread serves a connection or request |
 //! | `connection`, `dispatch` | framing, the order of replies, and the handler of each request |
 //! | `stalls` | wakes a producer that waits for a former coordinator |
@@ -47,6 +48,8 @@ mod names;
 mod offsets;
 mod offsets_topic;
 mod partition;
+#[doc(hidden)]
+pub mod port;
 mod produce;
 mod racks;
 mod replicas;
@@ -66,7 +69,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -84,6 +87,9 @@ pub use self::group::edit::{EditError, GroupEdit, Seek, edit_group};
 pub use self::group::report::{ConsumerGroup, GroupMember, PartitionOffset, consumer_groups};
 #[doc(hidden)]
 pub use self::group::transaction::decided::{Decided, Decision, decided};
+#[doc(hidden)]
+pub use self::login::{Refusal, Tokens};
+use self::port::{Method, Port};
 pub use self::scram::set_password;
 pub use self::survey::brokers;
 #[doc(hidden)]
@@ -109,14 +115,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 #[must_use]
 pub struct ListenerBuilder {
-    socket: TcpListener,
+    /// The default port is the first.
+    ports: Vec<(TcpListener, Port)>,
     settings: Settings,
 }
 
 #[derive(Debug)]
 struct Settings {
-    address: SocketAddr,
-    advertised: String,
+    tokens: Option<Arc<dyn Tokens>>,
     auto_create: bool,
     partitions: u16,
     initial_rebalance_delay: Duration,
@@ -174,6 +180,35 @@ pub struct Counters {
     /// The transactional ids that it knows, and those that it has forgotten.
     pub ids: AtomicU64,
     pub forgotten_ids: AtomicU64,
+    /// The open connections of each port.
+    pub connections: BTreeMap<String, AtomicU64>,
+    /// SASL logins, by the number of their [`Method`].
+    pub logins: [AtomicU64; Method::ALL.len()],
+    pub failed_logins: [AtomicU64; Method::ALL.len()],
+    /// The logins whose password or token has yet to be checked.
+    pub waiting_logins: AtomicU64,
+    /// The connections that have logged in again with a token, and those that were closed because they had not.
+    pub renewed_sessions: AtomicU64,
+    pub expired_sessions: AtomicU64,
+    /// When the keys for tokens were last read, in seconds since 1970, and how often that has failed.
+    pub keys_read_at: AtomicU64,
+    pub failed_key_reads: AtomicU64,
+}
+
+/// Adds one to a gauge while it lives.
+struct Counted<'a>(&'a AtomicU64);
+
+impl<'a> Counted<'a> {
+    fn new(gauge: &'a AtomicU64) -> Self {
+        gauge.fetch_add(1, Ordering::Relaxed);
+        Self(gauge)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// What all threads share.
@@ -181,7 +216,10 @@ struct Common {
     node: NodeId,
     directory: String,
     settings: Settings,
+    /// The default port is the first.
+    ports: Vec<Arc<Port>>,
     security: Security,
+    turns: login::turns::Turns,
     topology: watch::Receiver<Arc<Topology>>,
     racks: watch::Receiver<BTreeMap<NodeId, String>>,
     leadership: LeadershipWatch,
@@ -271,12 +309,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Listener {
     /// Binds the port, so that a conflict shows before the node starts.
     pub fn bind(address: SocketAddr) -> io::Result<ListenerBuilder> {
-        let socket = TcpListener::bind(address)?;
-        socket.set_nonblocking(true)?;
-        let address = socket.local_addr()?;
+        Self::bind_port(Port::new(port::DEFAULT, address))
+    }
+
+    /// Like [`bind`](Self::bind), with the settings of the default port.
+    #[doc(hidden)]
+    pub fn bind_port(port: Port) -> io::Result<ListenerBuilder> {
         let settings = Settings {
-            address,
-            advertised: address.to_string(),
+            tokens: None,
             auto_create: false,
             partitions: 1,
             initial_rebalance_delay: Duration::from_secs(3),
@@ -286,7 +326,8 @@ impl Listener {
             group_memory: group::GROUP_STATE_MAX,
             transaction_memory: group::GROUP_STATE_MAX,
         };
-        Ok(ListenerBuilder { socket, settings })
+        let ports = Vec::new();
+        ListenerBuilder { ports, settings }.add_port(port)
     }
 
     /// The `HOST:PORT` that clients are told.
@@ -303,9 +344,32 @@ impl Listener {
 }
 
 impl ListenerBuilder {
+    /// Binds a further port.
+    #[doc(hidden)]
+    pub fn add_port(mut self, mut port: Port) -> io::Result<Self> {
+        let socket = TcpListener::bind(port.address)?;
+        socket.set_nonblocking(true)?;
+        port.address = socket.local_addr()?;
+        self.ports.push((socket, port));
+        Ok(self)
+    }
+
+    /// The ports, with their bound addresses.
+    #[doc(hidden)]
+    pub fn ports(&self) -> impl Iterator<Item = &Port> {
+        self.ports.iter().map(|it| &it.1)
+    }
+
+    /// Enables SASL/OAUTHBEARER.
+    #[doc(hidden)]
+    pub fn tokens(mut self, tokens: Arc<dyn Tokens>) -> Self {
+        self.settings.tokens = Some(tokens);
+        self
+    }
+
     /// The `HOST:PORT` at which clients reach this listener. The default is the bound address.
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
-        self.settings.advertised = address.into();
+        self.ports[0].1.advertised = Some(address.into());
         self
     }
 
@@ -371,9 +435,12 @@ impl ListenerBuilder {
 
     /// Starts serving, with one thread for each of the node's shards. Fails if clients could not connect to the advertised address.
     pub fn start(self, node: &Node) -> io::Result<Listener> {
-        let Self { socket, settings } = self;
-        let advertised = settings.advertised.clone();
-        if survey::split_address(&advertised).is_none() {
+        let Self { ports, settings } = self;
+        let (sockets, ports): (_, Vec<_>) = (ports.into_iter())
+            .map(|(socket, port)| (socket, Arc::new(port)))
+            .unzip();
+        let mut addresses = ports.iter().map(|it| it.advertised());
+        if let Some(advertised) = addresses.find(|it| survey::split_address(it).is_none()) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 format!("Kafka clients cannot connect to {advertised}"),
@@ -385,11 +452,17 @@ impl ListenerBuilder {
             .prefer_node(node.id())
             .queue_bytes(QUEUE_SIZE)
             .append_timeout(APPEND_TIMEOUT);
+        let counters = Counters {
+            connections: (ports.iter().map(|it| (it.name.clone(), 0.into()))).collect(),
+            ..Counters::default()
+        };
         let common = Common {
             node: node.id(),
             directory: std::path::absolute(node.dir())?.display().to_string(),
             settings,
+            ports,
             security: node.security(),
+            turns: login::turns::Turns::default(),
             topology: node.watch_topology(),
             racks: node.watch_racks(),
             leadership: node.watch_leadership(),
@@ -400,12 +473,12 @@ impl ListenerBuilder {
             deletions: AtomicU64::new(0),
             starts: Mutex::default(),
             announced: Mutex::default(),
-            counters: Arc::default(),
+            counters: Arc::new(counters),
         };
         Ok(Listener {
-            advertised,
+            advertised: common.ports[0].advertised(),
             counters: Arc::clone(&common.counters),
-            _threads: threads::Threads::start(node, socket, common, &client)?,
+            _threads: threads::Threads::start(node, sockets, common, &client)?,
         })
     }
 }

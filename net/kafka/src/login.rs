@@ -1,8 +1,14 @@
-//! Finds out who a connection is: from its certificate, or by SASL/SCRAM.
+//! Finds out who a connection is: from its certificate, or by SASL.
+
+mod messages;
+pub(crate) mod turns;
 
 use std::cell::Cell;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kafka_protocol::messages::describe_user_scram_credentials_response::{
@@ -12,30 +18,77 @@ use kafka_protocol::messages::{
     DescribeUserScramCredentialsResponse, SaslAuthenticateResponse, SaslHandshakeResponse,
 };
 use ringwood_net::security::Principal;
+use tokio::time::sleep;
 
-use crate::Broker;
 use crate::access::User;
 use crate::memory::{Charge, Owner};
+use crate::port::{Method, Port};
 use crate::scram::{self, Challenge, MECHANISMS, Mechanism};
 use crate::wire::request::Sasl;
 use crate::wire::{Code, text};
+use crate::{Broker, Counted};
 
-const NO_LOGIN: &str = "it did not authenticate; give it a certificate, or use SASL_SSL with SCRAM";
+const NO_LOGIN: &str = "it did not authenticate in a way that the listener accepts; give it a certificate, or use SASL_SSL";
 const NO_GRANTS: &str = "its user has no grants; see `ringwood user grant`";
+const WRONG_PASSWORD: &str = "wrong user name or password";
+/// Without it, the provider's subject `admin` would own the cluster.
+const TOKEN_USER_PREFIX: &str = "oauth:";
+/// Slows down a client that retries at once. Kafka waits as long.
+const FAILURE_DELAY: Duration = Duration::from_millis(100);
+/// The Java client counts a session in nanoseconds, which must not overflow.
+const SESSION_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// Verifies the tokens of SASL/OAUTHBEARER.
+pub trait Tokens: std::fmt::Debug + Send + Sync {
+    /// The token's subject, and how long it remains valid. It must not wait for the network.
+    fn verify(&self, token: &str) -> Result<(String, Duration), Refusal>;
+}
+
+/// Why a login has failed. It names no user, because people sometimes type a password there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The client is told. The Java client then gives up.
+    Final(&'static str),
+    /// The connection is closed without a reply, so that the client tries again.
+    Temporary(&'static str),
+}
+
+impl From<&'static str> for Refusal {
+    fn from(cause: &'static str) -> Self {
+        Self::Final(cause)
+    }
+}
 
 enum Step {
     Start,
-    Chosen(Mechanism),
+    Scram(Mechanism),
     Challenged(Box<Challenge>),
+    Password,
+    Token,
     Done,
+}
+
+impl Step {
+    fn method(&self) -> Option<Method> {
+        match self {
+            Self::Scram(_) | Self::Challenged(_) => Some(Method::Scram),
+            Self::Password => Some(Method::Plain),
+            Self::Token => Some(Method::Oauth),
+            Self::Start | Self::Done => None,
+        }
+    }
 }
 
 /// The authentication state of one connection.
 pub(crate) struct Login {
     pub(crate) peer: IpAddr,
+    pub(crate) port: Arc<Port>,
+    pub(crate) is_encrypted: bool,
     /// The user and its connection slot, or why the connection is not served. A SASL login takes
     /// precedence over a certificate.
     admitted: Result<(User, Charge), &'static str>,
+    /// When its token expires. It can log in again with a newer one (KIP-368).
+    expires_at: Option<Instant>,
     /// Cleared when it is first admitted.
     is_pending: Rc<Cell<bool>>,
     step: Step,
@@ -58,18 +111,21 @@ impl Reply {
 }
 
 impl Login {
-    pub(crate) fn new(peer: IpAddr, is_pending: Rc<Cell<bool>>) -> Self {
+    pub(crate) fn new(peer: IpAddr, port: Arc<Port>, is_pending: Rc<Cell<bool>>) -> Self {
         Self {
             peer,
+            port,
+            is_encrypted: false,
             admitted: Err(NO_LOGIN),
+            expires_at: None,
             is_pending,
             step: Step::Start,
         }
     }
 
     pub(crate) fn set_principal(&mut self, broker: &Broker, principal: Option<Principal>) {
-        self.admitted = Err(NO_LOGIN);
-        let Some(user) = principal.map(|it| User::new(it, &broker.security)) else {
+        (self.admitted, self.expires_at) = (Err(NO_LOGIN), None);
+        let Some(user) = principal.map(|it| User::new(it, &self.port, &broker.security)) else {
             return;
         };
         self.admitted = if !user.has_grants() {
@@ -91,6 +147,11 @@ impl Login {
     /// The user, if it has any grant at this moment. Otherwise the connection must be closed.
     pub(crate) fn user(&self, broker: &Broker) -> Option<&User> {
         let cause = match &self.admitted {
+            // As in Kafka, an idle connection stays open, so that its client can still log in again.
+            Ok(_) if self.expires_at.is_some_and(|it| it <= Instant::now()) => {
+                (broker.counters.expired_sessions).fetch_add(1, Ordering::Relaxed);
+                "its token has expired, and it did not log in again"
+            }
             Ok((user, _)) if user.has_grants() => return Some(user),
             Ok(_) => NO_GRANTS,
             Err(cause) => cause,
@@ -105,78 +166,173 @@ impl Login {
             .report_refusal("Kafka client", self.peer, cause);
     }
 
-    pub(crate) fn on_sasl(&mut self, broker: &Broker, version: i16, request: Sasl) -> Reply {
-        match (request, std::mem::replace(&mut self.step, Step::Done)) {
-            (Sasl::Handshake(name), step) => {
-                self.set_principal(broker, None);
-                let code = match MECHANISMS.iter().find(|it| it.name == name) {
-                    _ if !matches!(step, Step::Start) => Code::IllegalSaslState.code(),
-                    // Version 0 continues outside the Kafka protocol.
-                    _ if version == 0 => Code::UnsupportedVersion.code(),
-                    None => Code::UnsupportedSaslMechanism.code(),
-                    Some(mechanism) => {
-                        self.step = Step::Chosen(*mechanism);
-                        0
-                    }
-                };
-                let names = MECHANISMS.iter().map(|it| text(it.name));
-                Reply::Handshake(
-                    SaslHandshakeResponse::default()
-                        .with_error_code(code)
-                        .with_mechanisms(names.collect()),
-                )
-            }
-            (Sasl::Authenticate(message), step) => {
-                let response = SaslAuthenticateResponse::default();
-                Reply::Authenticate(match self.authenticate(broker, step, &message) {
-                    Ok(message) => response.with_auth_bytes(Bytes::from(message)),
-                    Err(cause) => {
-                        self.set_principal(broker, None);
-                        self.report(broker, cause);
-                        response
-                            .with_error_code(Code::SaslAuthenticationFailed.code())
-                            .with_error_message(Some(text(cause)))
-                    }
-                })
-            }
-        }
+    /// Whether its next request must carry a token.
+    pub(crate) fn awaits_token(&self) -> bool {
+        matches!(self.step, Step::Token)
     }
 
-    /// Errors name no user, because people sometimes type a password there.
-    fn authenticate(
+    /// The mechanisms that it may choose, each with its first step.
+    fn mechanisms(&self, broker: &Broker) -> impl Iterator<Item = (&'static str, Step)> {
+        let scram = MECHANISMS.iter().map(|it| (it.name, Step::Scram(*it)));
+        let all = scram.chain([("PLAIN", Step::Password), ("OAUTHBEARER", Step::Token)]);
+        all.filter(|(_, step)| {
+            let is_possible = match step {
+                Step::Token => self.is_encrypted && broker.settings.tokens.is_some(),
+                _ if self.expires_at.is_some() => false,
+                Step::Password => self.is_encrypted,
+                _ => true,
+            };
+            is_possible && (step.method()).is_some_and(|it| self.port.accepts(it, &broker.security))
+        })
+    }
+
+    /// `None` closes the connection.
+    pub(crate) async fn on_sasl(
+        &mut self,
+        broker: &Broker,
+        version: i16,
+        request: Sasl,
+    ) -> Option<Reply> {
+        let step = std::mem::replace(&mut self.step, Step::Done);
+        let message = match request {
+            Sasl::Handshake(name) => return Some(self.shake_hands(broker, version, step, &name)),
+            Sasl::Authenticate(message) => message,
+        };
+        let (counters, method) = (&broker.counters, step.method());
+        let result = self.authenticate(broker, step, &message).await;
+        if let (Some(method), Step::Done) = (method, &self.step) {
+            let counts = match result {
+                Ok(_) => &counters.logins,
+                Err(_) => &counters.failed_logins,
+            };
+            counts[method as usize].fetch_add(1, Ordering::Relaxed);
+        }
+        let mut response = SaslAuthenticateResponse::default();
+        match result {
+            Ok(message) => response.auth_bytes = Bytes::from(message),
+            Err(refusal @ (Refusal::Final(cause) | Refusal::Temporary(cause))) => {
+                self.set_principal(broker, None);
+                self.report(broker, cause);
+                sleep(FAILURE_DELAY).await;
+                if matches!(refusal, Refusal::Temporary(_)) {
+                    return None;
+                }
+                response.error_code = Code::SaslAuthenticationFailed.code();
+                response.error_message = Some(text(cause));
+            }
+        }
+        if let Some(end) = self.expires_at.filter(|_| version >= 1) {
+            // Zero would mean that it never ends.
+            let left = end.saturating_duration_since(Instant::now());
+            response.session_lifetime_ms = left.as_millis().max(1) as i64;
+        }
+        Some(Reply::Authenticate(response))
+    }
+
+    fn shake_hands(&mut self, broker: &Broker, version: i16, step: Step, name: &str) -> Reply {
+        let is_renewal = self.expires_at.is_some();
+        let names = self.mechanisms(broker).map(|it| text(it.0)).collect();
+        let chosen = self.mechanisms(broker).find(|it| it.0 == name);
+        let code = match chosen {
+            _ if !matches!(step, Step::Start) && !is_renewal => Code::IllegalSaslState.code(),
+            // Version 0 continues outside the Kafka protocol.
+            _ if version == 0 => Code::UnsupportedVersion.code(),
+            None => Code::UnsupportedSaslMechanism.code(),
+            Some((_, step)) => {
+                self.step = step;
+                0
+            }
+        };
+        if code != 0 || !is_renewal {
+            self.set_principal(broker, None);
+        }
+        let response = SaslHandshakeResponse::default().with_error_code(code);
+        Reply::Handshake(response.with_mechanisms(names))
+    }
+
+    /// Returns the server's next message.
+    async fn authenticate(
         &mut self,
         broker: &Broker,
         step: Step,
         message: &[u8],
-    ) -> Result<String, &'static str> {
+    ) -> Result<String, Refusal> {
+        let (policy, secret) = (broker.security.policy(), broker.security.decoy_secret());
+        let verifier_of = |it: Mechanism, user: &str| policy.verifier(user, it.name).cloned();
         match step {
-            Step::Chosen(mechanism) => {
+            Step::Scram(mechanism) => {
                 let verifier_of = |user: &str| {
-                    let known = broker
-                        .security
-                        .policy()
-                        .verifier(user, mechanism.name)
-                        .cloned();
-                    known.unwrap_or_else(|| mechanism.decoy(&broker.security.decoy_secret(), user))
+                    verifier_of(mechanism, user).unwrap_or_else(|| mechanism.decoy(&secret, user))
                 };
                 let challenge = Challenge::new(mechanism, message, &scram::nonce(), verifier_of)
                     .ok_or("the SCRAM message is malformed")?;
                 let reply = challenge.message.clone();
                 self.step = Step::Challenged(Box::new(challenge));
-                Ok(reply)
+                return Ok(reply);
             }
             Step::Challenged(challenge) => {
-                let reply = challenge
-                    .verify(message)
-                    .ok_or("wrong user name or password")?;
-                self.set_principal(broker, Some(Principal::User(challenge.user)));
-                self.admitted
-                    .as_ref()
-                    .map(|_| reply)
-                    .map_err(|cause| *cause)
+                let reply = challenge.verify(message).ok_or(WRONG_PASSWORD)?;
+                self.admit(broker, challenge.user)?;
+                return Ok(reply);
             }
-            Step::Start | Step::Done => Err("no SASL exchange is in progress"),
+            Step::Password => {
+                let (user, password) =
+                    messages::plain(message).ok_or("the PLAIN message is malformed")?;
+                let mut mechanisms = MECHANISMS.iter();
+                let known = mechanisms.find_map(|it| Some((*it, verifier_of(*it, user)?)));
+                // A login may wait for a while, and must not keep an old catalog's users.
+                drop(policy);
+                let (mechanism, verifier) =
+                    known.unwrap_or_else(|| (MECHANISMS[0], MECHANISMS[0].decoy(&secret, user)));
+                let password = password.to_owned();
+                let check = move || mechanism.matches(&verifier, &password);
+                let is_right = self.in_turn(broker, check).await?;
+                is_right.then_some(()).ok_or(WRONG_PASSWORD)?;
+                self.admit(broker, user.to_owned())?;
+            }
+            Step::Token => self.accept_token(broker, message).await?,
+            Step::Start | Step::Done => return Err("no SASL exchange is in progress".into()),
         }
+        Ok(String::new())
+    }
+
+    async fn accept_token(&mut self, broker: &Broker, message: &[u8]) -> Result<(), Refusal> {
+        let (acts_as, token) =
+            messages::bearer(message).ok_or("the OAUTHBEARER message is malformed")?;
+        let (tokens, token) = (broker.settings.tokens.clone(), token.to_owned());
+        let tokens = tokens.ok_or(NO_LOGIN)?;
+        let verify = move || (Instant::now(), tokens.verify(&token));
+        let (verified_at, verdict) = self.in_turn(broker, verify).await?;
+        let (subject, lifetime) = verdict?;
+        if !acts_as.is_empty() && acts_as != subject {
+            return Err("the token is for another user than the client names".into());
+        }
+        let name = format!("{TOKEN_USER_PREFIX}{subject}");
+        match &self.admitted {
+            // It keeps its `User`, whose number orders its EndTxn requests.
+            Ok((user, _)) if matches!(&*user.principal, Principal::User(it) if *it == name) => {
+                (broker.counters.renewed_sessions).fetch_add(1, Ordering::Relaxed);
+            }
+            Ok(_) => return Err("a connection cannot change its user".into()),
+            Err(_) => self.admit(broker, name)?,
+        }
+        self.expires_at = Some(verified_at + lifetime.min(SESSION_MAX));
+        Ok(())
+    }
+
+    async fn in_turn<T: Send + 'static>(
+        &self,
+        broker: &Broker,
+        check: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let _waiting = Counted::new(&broker.counters.waiting_logins);
+        let result = broker.turns.run(self.peer, check).await;
+        result.ok_or(Refusal::Temporary("the listener is stopping"))
+    }
+
+    fn admit(&mut self, broker: &Broker, user: String) -> Result<(), &'static str> {
+        self.set_principal(broker, Some(Principal::User(user)));
+        self.admitted.as_ref().map(drop).map_err(|cause| *cause)
     }
 }
 

@@ -22,6 +22,7 @@ use tokio::time::timeout;
 
 use crate::access::User;
 use crate::names::{check_topic, check_vacant, log_name, partition_of};
+use crate::port::{DEFAULT, Port};
 use crate::survey::{View, broker_id, is_in_sync, is_up, lacks_quorum};
 use crate::wire::request::{Metadata, TopicRef};
 use crate::wire::{Code, Error, status, text};
@@ -46,7 +47,7 @@ impl Broker {
         let asked: Option<BTreeSet<TopicRef>> = request.topics.map(BTreeSet::from_iter);
         let names = asked.iter().flatten().map(|topic| topic.fields().0);
         self.create_missing(user, names, request.may_create).await;
-        let view = self.view_after_elections(asked.as_ref()).await;
+        let view = self.view_after_elections(&user.port, asked.as_ref()).await;
         let all = || {
             let logs = self.client.cluster().logs.into_iter();
             logs.filter_map(|log| Some(log.name.strip_suffix("-0")?.to_owned()))
@@ -85,8 +86,8 @@ impl Broker {
     }
 
     /// Waits briefly for the elections in these topics. A client that is told no new leader backs off for longer.
-    async fn view_after_elections(&self, topics: Option<&BTreeSet<TopicRef>>) -> View {
-        let (began_at, mut view) = (Instant::now(), self.view().await);
+    async fn view_after_elections(&self, port: &Port, topics: Option<&BTreeSet<TopicRef>>) -> View {
+        let (began_at, mut view) = (Instant::now(), self.view_from(port).await);
         let is_asked = |log: &Log| {
             let is_among = |topics: &BTreeSet<_>, name: &str| {
                 topics.contains(&TopicRef::Name(name.into()))
@@ -103,7 +104,7 @@ impl Broker {
         while began_at.elapsed() < ELECTION_WAIT
             && (self.topology().logs.values()).any(|log| is_electing(&view, log))
         {
-            view = self.view().await;
+            view = self.view_from(port).await;
         }
         view
     }
@@ -184,7 +185,7 @@ impl Broker {
         if wants_operations {
             response.cluster_authorized_operations = user.cluster_operations();
         }
-        let view = self.view().await;
+        let view = self.view_from(&user.port).await;
         let brokers = view.brokers.iter().map(|(node, (host, port))| {
             DescribeClusterBroker::default()
                 .with_broker_id(broker_id(*node))
@@ -200,7 +201,7 @@ impl Broker {
 
     /// Waits a while for a coordinator that is not about to be replaced. librdkafka reports an error to its
     /// program if the coordinator has moved before it fetches the first offsets.
-    async fn await_coordinator(&self) -> View {
+    async fn await_coordinator(&self, port: &Port) -> View {
         let follows_leader = self.topology().level >= Level::V3;
         if follows_leader && self.client.log_id(KAFKA_GROUPS_LOG).is_none() {
             let create = (self.client).create_logs([KAFKA_GROUPS_LOG], LogOptions::default());
@@ -209,7 +210,7 @@ impl Broker {
         }
         let start = Instant::now();
         loop {
-            let view = self.view().await;
+            let view = self.view_from(port).await;
             let leader = (view.status.logs.get(KAFKA_GROUPS_LOG)).and_then(|it| it.leader);
             let stays = |it| leader == view.coordinator || !view.brokers.contains_key(&it);
             let is_settled = !follows_leader || leader.is_some_and(stays);
@@ -222,6 +223,7 @@ impl Broker {
     pub(crate) async fn find_coordinator(
         &self,
         peer: IpAddr,
+        port: &Port,
         version: i16,
         kind: i8,
         keys: Vec<String>,
@@ -235,10 +237,17 @@ impl Broker {
             )),
         };
         let view = match is_served {
-            Ok(()) => self.await_coordinator().await,
-            Err(_) => self.view().await,
+            Ok(()) => self.await_coordinator(port).await,
+            Err(_) => self.view_from(port).await,
         };
-        let found = view.coordinator();
+        let (found, name) = (view.coordinator(), &port.name);
+        let is_running = (view.coordinator)
+            .is_some_and(|it| is_up(&view.status, it) && self.survey.has_listener(it));
+        if found.is_none() && is_running && name != DEFAULT {
+            let cause =
+                format!("the coordinator's node has no listener '{name}'; give it to all nodes");
+            self.report(peer, &cause);
+        }
         let found = is_served.and(found.ok_or(Code::CoordinatorNotAvailable.into()));
         let mut it = Coordinator::default().with_node_id(NO_BROKER).with_port(-1);
         (it.error_code, it.error_message) = status(&found);

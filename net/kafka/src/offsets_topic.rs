@@ -87,10 +87,10 @@ impl Broker {
         if let Some(log) = log
             && let Some(log) = self.log_of_group(log).await
         {
-            let partition = self
-                .view()
-                .await
-                .partition(self.node, &self.topology(), &log);
+            let partition =
+                self.view_from(&user.port)
+                    .await
+                    .partition(self.node, &self.topology(), &log);
             let mut topic = MetadataResponseTopic::default()
                 .with_name(Some(text(OFFSETS_TOPIC)))
                 .with_topic_id(self.topic_id(OFFSETS_TOPIC))

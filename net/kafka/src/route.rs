@@ -13,7 +13,8 @@ use crate::wire::request::{Header, Query};
 
 /// Work for a thread. Each connection has at most one job queued, which bounds the queues.
 pub(crate) enum Job {
-    Connection(TcpStream, IpAddr, OwnedSemaphorePermit),
+    /// With the number of its port.
+    Connection(TcpStream, IpAddr, usize, OwnedSemaphorePermit),
     Query(Box<Forwarded>),
     /// A request for the coordinator that has not come through the Kafka port.
     Call(Value, oneshot::Sender<Value>),

@@ -36,8 +36,8 @@ pub(crate) static MECHANISMS: [Mechanism; 2] = [
     },
 ];
 
-/// The change that sets a user's password for SASL/SCRAM, or removes it. Only salted hashes leave
-/// this process.
+/// The change that sets a user's password for SASL/SCRAM and SASL/PLAIN, or removes it. Only salted
+/// hashes leave this process.
 #[must_use]
 pub fn set_password(user: &str, password: Option<&str>) -> Change {
     let verifiers = password.into_iter().flat_map(|password| {
@@ -88,6 +88,14 @@ impl Mechanism {
             stored_key: self.hash(&self.sign(&salted, b"Client Key")),
             server_key: self.sign(&salted, b"Server Key"),
         }
+    }
+
+    /// Whether the verifier was made from this password. It takes milliseconds.
+    pub(crate) fn matches(self, verifier: &Verifier, password: &str) -> bool {
+        NonZeroU32::new(verifier.iterations).is_some_and(|iterations| {
+            let derived = self.verifier(password, &verifier.salt, iterations);
+            derived.stored_key.ct_eq(&verifier.stored_key).into()
+        })
     }
 
     /// Matches no password. An unknown user gets it, and so fails at the same step as a wrong password.

@@ -1,6 +1,6 @@
 //! What the listener knows of the cluster: its topology, its leaders, and the other listeners.
 //!
-//! Each listener publishes its address as the holder of a lease. Leaders and leases are read in the
+//! Each listener publishes the address of each port as the holder of a lease. Leaders and leases are read in the
 //! background, on demand, so that a node that does not answer delays no request for long.
 
 use std::collections::BTreeMap;
@@ -18,10 +18,13 @@ use ringwood_net::client::{Client, ClusterStatus, ReplicaState};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
+use crate::port::{DEFAULT, Port};
 use crate::{Broker, CATALOG_TIMEOUT, RETRY_PAUSE};
 
 pub(crate) const COORDINATOR_LEASE: &str = "kafka/coordinator";
 const BROKER_LEASE_PREFIX: &str = "kafka/broker/";
+/// Followed by `NAME/ID`. Release 0.1.2 ignores these.
+const PORT_LEASE_PREFIX: &str = "kafka/listener/";
 /// A node that is down is left out at once. This only matters for one that restarts without a listener.
 const BROKER_TTL: Duration = Duration::from_secs(15);
 /// The cluster is surveyed at most this often, however many clients ask.
@@ -95,10 +98,42 @@ impl<T> Shared<T> {
     }
 }
 
+/// What the listeners have published.
+#[derive(Default)]
+struct Leases {
+    coordinator: Option<NodeId>,
+    /// By the name of the port.
+    addresses: BTreeMap<String, BTreeMap<NodeId, String>>,
+}
+
+impl Leases {
+    fn new(leases: Vec<LeaseInfo>) -> Self {
+        let mut all = Self::default();
+        for LeaseInfo { name, holder, .. } in leases {
+            let default = (name.strip_prefix(BROKER_LEASE_PREFIX)).map(|node| (DEFAULT, node));
+            let named = || name.strip_prefix(PORT_LEASE_PREFIX)?.split_once('/');
+            if name == COORDINATOR_LEASE {
+                all.coordinator = holder.parse().ok().map(NodeId);
+            } else if let Some((port, node)) = default.or_else(named)
+                && let Ok(node) = node.parse()
+            {
+                let addresses = all.addresses.entry(port.into()).or_default();
+                addresses.insert(NodeId(node), holder);
+            }
+        }
+        all
+    }
+
+    fn of(&self, port: &str) -> &BTreeMap<NodeId, String> {
+        static NONE: BTreeMap<NodeId, String> = BTreeMap::new();
+        self.addresses.get(port).unwrap_or(&NONE)
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Survey {
     status: Shared<ClusterStatus>,
-    leases: Shared<Vec<LeaseInfo>>,
+    leases: Shared<Leases>,
 }
 
 impl Survey {
@@ -125,22 +160,42 @@ impl Survey {
 
     pub(crate) fn has_listener(&self, node: NodeId) -> bool {
         let latest = self.leases.latest.borrow();
-        (latest.as_ref()).is_some_and(|it| registered(&it.value).any(|it| it.0 == node))
+        (latest.as_ref()).is_some_and(|it| it.value.of(DEFAULT).contains_key(&node))
+    }
+
+    /// Whether every listener had this port at the last survey. If not, that is checked again now and then.
+    pub(crate) fn is_everywhere(&self, port: &str) -> bool {
+        let has_all = |leases: &Leases| {
+            let (all, named) = (leases.of(DEFAULT), leases.of(port));
+            all.keys().all(|it| named.contains_key(it))
+        };
+        let is_everywhere = port == DEFAULT
+            || (self.leases.latest.borrow().as_ref()).is_some_and(|it| has_all(&it.value));
+        if !is_everywhere && self.leases.recent().is_none() {
+            self.leases.wanted.notify_one();
+        }
+        is_everywhere
     }
 
     /// The coordinator's node at the last survey, however old.
     pub(crate) fn coordinator(&self) -> Option<NodeId> {
-        coordinator(&self.leases.latest.borrow().as_ref()?.value)
+        self.leases.latest.borrow().as_ref()?.value.coordinator
     }
 
-    /// The host and port of a node's listener at the last survey.
+    /// The host and number of a node's default port at the last survey.
     pub(crate) fn address(&self, node: NodeId) -> Option<(String, u16)> {
+        self.find_address(DEFAULT, |it| it == node)
+    }
+
+    /// The same for any port, and for the node that meets a condition.
+    pub(crate) fn find_address(
+        &self,
+        port: &str,
+        is_wanted: impl Fn(NodeId) -> bool,
+    ) -> Option<(String, u16)> {
         let latest = self.leases.latest.borrow();
-        split_address(
-            registered(&latest.as_ref()?.value)
-                .find(|it| it.0 == node)?
-                .1,
-        )
+        let mut addresses = latest.as_ref()?.value.of(port).iter();
+        split_address(addresses.find(|it| is_wanted(*it.0))?.1)
     }
 
     /// A log's term, from a survey that has started since this time if one ends soon enough.
@@ -157,7 +212,7 @@ impl Survey {
 /// The cluster at one moment.
 pub(crate) struct View {
     pub(crate) status: Rc<ClusterStatus>,
-    /// The host and port of each listener whose node answers. It has at least this one.
+    /// The host and port of each listener whose node answers, for one port. It has at least this one.
     pub(crate) brokers: BTreeMap<NodeId, (String, u16)>,
     pub(crate) coordinator: Option<NodeId>,
 }
@@ -165,21 +220,7 @@ pub(crate) struct View {
 /// The advertised address of each node's listener.
 pub async fn brokers(client: &Client) -> Result<BTreeMap<NodeId, String>, LeaseError> {
     let leases = client.leases_with_prefix(BROKER_LEASE_PREFIX).await?;
-    Ok(registered(&leases)
-        .map(|(node, address)| (node, address.to_owned()))
-        .collect())
-}
-
-fn registered(leases: &[LeaseInfo]) -> impl Iterator<Item = (NodeId, &str)> {
-    leases.iter().filter_map(|it| {
-        let node = it.name.strip_prefix(BROKER_LEASE_PREFIX)?.parse().ok()?;
-        Some((NodeId(node), it.holder.as_str()))
-    })
-}
-
-fn coordinator(leases: &[LeaseInfo]) -> Option<NodeId> {
-    let lease = leases.iter().find(|it| it.name == COORDINATOR_LEASE)?;
-    lease.holder.parse().ok().map(NodeId)
+    Ok(Leases::new(leases).of(DEFAULT).clone())
 }
 
 /// `None` unless a client could connect to it.
@@ -228,11 +269,14 @@ impl Broker {
         Arc::clone(&self.topology.borrow())
     }
 
-    /// Keeps this listener's address published.
-    pub(crate) async fn register(&self) {
-        let (client, name) = (&self.client, format!("{BROKER_LEASE_PREFIX}{}", self.node));
+    /// Keeps a port's address published.
+    pub(crate) async fn register(&self, port: &Port) {
+        let (client, address) = (&self.client, &port.advertised());
+        let name = match &*port.name {
+            DEFAULT => format!("{BROKER_LEASE_PREFIX}{}", self.node),
+            name => format!("{PORT_LEASE_PREFIX}{name}/{}", self.node),
+        };
         loop {
-            let address = &self.settings.advertised;
             match client
                 .acquire_unmanaged_lease(&name, address, BROKER_TTL)
                 .await
@@ -255,7 +299,7 @@ impl Broker {
         let leases = async |previous: Option<_>| {
             let leases = self.client.leases_with_prefix(KAFKA_LEASE_PREFIX);
             match timeout(CATALOG_TIMEOUT, leases).await {
-                Ok(Ok(leases)) => Rc::new(leases),
+                Ok(Ok(leases)) => Rc::new(Leases::new(leases)),
                 _ => previous.unwrap_or_default(),
             }
         };
@@ -266,27 +310,32 @@ impl Broker {
     }
 
     pub(crate) async fn view(&self) -> View {
+        self.view_from(&self.ports[0]).await
+    }
+
+    /// The cluster as a client of this port sees it.
+    pub(crate) async fn view_from(&self, port: &Port) -> View {
         let Survey { status, leases } = &self.survey;
         let (status, leases) = tokio::join!(status.get(STATUS_WAIT), leases.get(LEASES_WAIT));
-        self.view_of(status, &leases)
+        self.view_of(port, status, &leases)
     }
 
     /// A view that may be [`AGE_MAX`] old.
     pub(crate) async fn recent_view(&self) -> View {
         match (self.survey.status.recent(), self.survey.leases.recent()) {
-            (Some(status), Some(leases)) => self.view_of(status, &leases),
+            (Some(status), Some(leases)) => self.view_of(&self.ports[0], status, &leases),
             _ => self.view().await,
         }
     }
 
-    fn view_of(&self, status: Rc<ClusterStatus>, leases: &[LeaseInfo]) -> View {
-        let brokers = registered(leases)
-            .filter(|(node, _)| is_up(&status, *node))
-            .chain([(self.node, &*self.settings.advertised)])
-            .filter_map(|(node, address)| Some((node, split_address(address)?)))
+    fn view_of(&self, port: &Port, status: Rc<ClusterStatus>, leases: &Leases) -> View {
+        let brokers = (leases.of(&port.name).iter())
+            .filter(|(node, _)| is_up(&status, **node))
+            .chain([(&self.node, &port.advertised())])
+            .filter_map(|(node, address)| Some((*node, split_address(address)?)))
             .collect();
         View {
-            coordinator: coordinator(leases),
+            coordinator: leases.coordinator,
             status,
             brokers,
         }

@@ -2,14 +2,16 @@
 //! of its connections. The first also accepts connections, coordinates, and answers all other requests.
 
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::io;
-use std::net::TcpListener;
+use std::net::{IpAddr, TcpListener};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use ringwood_net::client::ClientBuilder;
 use ringwood_net::{LeadershipWatch, Node};
 use serde_json::Value;
@@ -17,10 +19,11 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet, LocalSet, yield_now};
 use tokio::time::{sleep, timeout};
 
+use crate::login::turns::source;
 use crate::route::Job;
-use crate::{Broker, CONNECTION_COUNT_MAX, Common, RETRY_PAUSE, THREAD_NAME, connection};
+use crate::{Broker, CONNECTION_COUNT_MAX, Common, Counted, RETRY_PAUSE, THREAD_NAME, connection};
 
-/// Connections that have not authenticated, on all threads. Beyond its part, a thread closes its oldest.
+/// Connections of one port that have not authenticated, on all threads. Beyond its part, a thread closes one.
 const PENDING_COUNT_MAX: usize = 512;
 /// How long a stop waits to hand over the coordination of groups.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -37,14 +40,14 @@ pub(crate) struct Threads {
 impl Threads {
     pub(crate) fn start(
         node: &Node,
-        socket: TcpListener,
+        mut sockets: Vec<TcpListener>,
         common: Common,
         client: &ClientBuilder,
     ) -> io::Result<Self> {
         let (queues, inboxes): (Vec<_>, Vec<_>) = (0..node.shard_count())
             .map(|_| mpsc::unbounded_channel())
             .unzip();
-        let (common, mut socket) = (Arc::new(common), Some(socket));
+        let common = Arc::new(common);
         let mut threads = Self {
             stop: watch::Sender::new(()),
             handles: Vec::new(),
@@ -55,15 +58,16 @@ impl Threads {
                 client: client.clone(),
                 queues: queues.clone(),
                 inbox,
-                calls: socket.is_some().then(|| node.listener_calls()),
+                calls: (!sockets.is_empty()).then(|| node.listener_calls()),
                 leadership: node.watch_leadership(),
                 stopped: threads.stop.subscribe(),
             };
-            let (socket, (report, started)) = (socket.take(), std::sync::mpsc::channel());
+            let sockets = std::mem::take(&mut sockets);
+            let (report, started) = std::sync::mpsc::channel();
             // The runtime is built and dropped on its thread, because the caller may be in another.
             let run = move || {
                 let _ = thread
-                    .run(socket, || report.send(Ok(())))
+                    .run(sockets, || report.send(Ok(())))
                     .map_err(|error| report.send(Err(error)));
             };
             let builder = std::thread::Builder::new().name(THREAD_NAME.into());
@@ -96,20 +100,21 @@ struct Thread {
 }
 
 impl Thread {
-    /// The first thread has the socket.
-    fn run<T>(self, socket: Option<TcpListener>, on_start: impl FnOnce() -> T) -> io::Result<()> {
+    /// The first thread has the sockets.
+    fn run<T>(self, sockets: Vec<TcpListener>, on_start: impl FnOnce() -> T) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
+            .thread_name("kafka-login")
             .build()?;
-        let socket = runtime
-            .block_on(async { socket.map(tokio::net::TcpListener::from_std).transpose() })?;
+        let sockets = sockets.into_iter().map(tokio::net::TcpListener::from_std);
+        let sockets = runtime.block_on(async { sockets.collect::<Result<_, _>>() })?;
         on_start();
-        LocalSet::new().block_on(&runtime, self.serve(socket));
+        LocalSet::new().block_on(&runtime, self.serve(sockets));
         runtime.shutdown_background();
         Ok(())
     }
 
-    async fn serve(mut self, socket: Option<tokio::net::TcpListener>) {
+    async fn serve(mut self, sockets: Vec<tokio::net::TcpListener>) {
         let client = loop {
             tokio::select! {
                 _ = self.stopped.changed() => return,
@@ -119,10 +124,12 @@ impl Thread {
                 },
             }
         };
-        let first = socket.is_none().then(|| self.queues[0].clone());
+        let first = sockets.is_empty().then(|| self.queues[0].clone());
         let broker = Rc::new(Broker::new(self.common, client.clone(), first));
         let lead = async {
-            let (socket, mut calls) = socket.zip(self.calls)?;
+            let mut calls = self.calls?;
+            let slots = Arc::new(Semaphore::new(CONNECTION_COUNT_MAX));
+            let sockets = sockets.into_iter().enumerate();
             let pass_calls = async {
                 while let Some((call, reply)) = calls.recv().await {
                     let _ = self.queues[0].send(Job::Call(call, reply));
@@ -130,8 +137,8 @@ impl Thread {
             };
             tokio::join!(
                 pass_calls,
-                accept(socket, &self.queues),
-                broker.register(),
+                join_all(sockets.map(|(port, it)| accept(it, port, &slots, &self.queues))),
+                join_all(broker.ports.iter().map(|it| broker.register(it))),
                 broker.coordinate()
             );
             Some(())
@@ -148,20 +155,40 @@ impl Thread {
 }
 
 /// Gives connections to the threads in turn.
-async fn accept(socket: tokio::net::TcpListener, queues: &[mpsc::UnboundedSender<Job>]) {
-    let slots = Arc::new(Semaphore::new(CONNECTION_COUNT_MAX));
+async fn accept(
+    socket: tokio::net::TcpListener,
+    port: usize,
+    slots: &Arc<Semaphore>,
+    queues: &[mpsc::UnboundedSender<Job>],
+) {
     for queue in queues.iter().cycle() {
         let Ok((stream, peer)) = socket.accept().await else {
             // Such as for lack of file descriptors.
             sleep(RETRY_PAUSE).await;
             continue;
         };
-        if let (Ok(stream), Ok(slot)) = (stream.into_std(), Arc::clone(&slots).try_acquire_owned())
-        {
-            let _ = queue.send(Job::Connection(stream, peer.ip(), slot));
+        if let (Ok(stream), Ok(slot)) = (stream.into_std(), Arc::clone(slots).try_acquire_owned()) {
+            let _ = queue.send(Job::Connection(stream, peer.ip(), port, slot));
         }
         yield_now().await;
     }
+}
+
+/// A connection that may not have authenticated.
+struct Pending {
+    source: IpAddr,
+    task: AbortHandle,
+    is_pending: Rc<Cell<bool>>,
+}
+
+/// The position of the oldest connection of the source that has the most.
+fn least_deserving(sources: impl Iterator<Item = IpAddr>) -> Option<usize> {
+    let mut counts = BTreeMap::new();
+    for (at, source) in sources.enumerate() {
+        counts.entry(source).or_insert((0, at)).0 += 1;
+    }
+    let largest = (counts.into_values()).max_by_key(|(count, first)| (*count, Reverse(*first)));
+    largest.map(|it| it.1)
 }
 
 async fn run_jobs(
@@ -170,26 +197,34 @@ async fn run_jobs(
     pending_max: usize,
 ) {
     let mut tasks = JoinSet::new();
-    let mut pending: VecDeque<(AbortHandle, Rc<Cell<bool>>)> = VecDeque::new();
+    let mut pending = Vec::from_iter(broker.ports.iter().map(|_| Vec::<Pending>::new()));
     while let Some(job) = inbox.recv().await {
         while tasks.try_join_next().is_some() {}
         let broker = Rc::clone(broker);
         match job {
-            Job::Connection(stream, peer, slot) => {
+            Job::Connection(stream, peer, port, slot) => {
                 let Ok(stream) = tokio::net::TcpStream::from_std(stream) else {
                     continue;
                 };
-                pending.retain(|(task, is_pending)| is_pending.get() && !task.is_finished());
-                if pending.len() == pending_max {
-                    pending.pop_front().inspect(|(task, _)| task.abort());
+                let (pending, port) = (&mut pending[port], Arc::clone(&broker.ports[port]));
+                pending.retain(|it| it.is_pending.get() && !it.task.is_finished());
+                if pending.len() == pending_max
+                    && let Some(at) = least_deserving(pending.iter().map(|it| it.source))
+                {
+                    pending.remove(at).task.abort();
                 }
                 let is_pending = Rc::new(Cell::new(true));
-                let serve = connection::serve(broker, stream, peer, Rc::clone(&is_pending));
+                let flag = Rc::clone(&is_pending);
                 let task = tasks.spawn_local(async move {
-                    serve.await;
+                    let _open = Counted::new(&broker.counters.connections[&port.name]);
+                    connection::serve(&broker, stream, peer, port, flag).await;
                     drop(slot);
                 });
-                pending.push_back((task, is_pending));
+                pending.push(Pending {
+                    source: source(peer),
+                    task,
+                    is_pending,
+                });
                 yield_now().await;
             }
             Job::Call(call, reply) => drop(tasks.spawn_local(async move {
@@ -203,5 +238,17 @@ async fn run_jobs(
                 }
             })),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_displaces_only_its_own_connections() {
+        let closed = |all: &[u8]| least_deserving(all.iter().map(|it| [10, 0, 0, *it].into()));
+        assert_eq!(closed(&[1, 2, 3, 2, 1, 2]), Some(1));
+        assert_eq!(closed(&[2, 1, 3]), Some(0));
     }
 }

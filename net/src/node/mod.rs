@@ -5,6 +5,7 @@
 
 #[doc(hidden)]
 pub mod backend;
+mod check;
 pub mod cluster;
 mod entrances;
 pub(super) mod memory;
@@ -31,17 +32,17 @@ use ringwood_core::id::{NodeId, ShardId};
 use ringwood_core::shard::{Config, Retention, Shape};
 use rustix::process::Resource;
 
+use self::check::Checked;
 use self::entrances::Entrances;
 use self::memory::{MemoryLock, ReadCache};
-use self::names::Names;
-use crate::config::{ConfigError, Founding, Identity, VoterAddress, catalog_file};
+use crate::config::{Founding, Identity, VoterAddress, catalog_file};
 use crate::control::leadership::LeadershipWatch;
 use crate::control::{ControlThread, Setup};
 use crate::disk::{Access, Directory};
 use crate::failure::{NodeFailure, StartError};
 use crate::gossip::board::Board;
 use crate::gossip::service::{self, Service};
-use crate::gossip::{Member, MemberWatch, key};
+use crate::gossip::{Member, MemberWatch};
 use crate::notices::Notices;
 #[doc(hidden)]
 pub use crate::notices::Notifier;
@@ -440,36 +441,21 @@ impl NodeBuilder {
         let founding = Founding::read(&self.dir)?;
         // Lock first, so that a second process changes nothing.
         let directory = Directory::open(&self.dir, self.access)?;
-        catalog_file::check_not_excluded(&self.dir)?;
-        let catalog = founding.catalog(&self.dir)?;
-        let mut addresses = founding.addresses();
-        let mut names = Names::new(&founding.identity, &catalog);
-        addresses.flags = names.addresses(self.voters.as_deref().unwrap_or_default())?;
-        let relayed = names.addresses(&self.dialled)?;
-        let topology = Arc::new(addresses.apply(&catalog));
-        let (identity, _) = founding.current(&topology);
+        let Checked {
+            catalog,
+            addresses,
+            relayed,
+            topology,
+            identity,
+            key,
+            retention,
+            warnings,
+        } = self.check_against(&founding)?;
         let shard_count = usize::from(topology.shard_count);
-        self.check(shard_count)
-            .map_err(|why| ConfigError::unusable(&self.dir, why))?;
-        self.check_tls(&identity.node_name)?;
-        let read_key = |path| key::read(path).map_err(|why| ConfigError::unusable(path, why));
-        let key = self.gossip_key_file.as_deref().map(read_key).transpose()?;
         let cpus = self.cpus.unwrap_or_else(|| match shard_count {
             1 => Vec::new(),
             _ => cores_for(0, 1, shard_count * cores::per_shard(self.is_polled)),
         });
-        if let Some(expected) = self.expected_name
-            && expected != identity.node_name
-        {
-            let (found, cluster) = (identity.node_name, identity.cluster_name);
-            return Err(StartError::WrongNode {
-                found,
-                cluster,
-                expected,
-            });
-        }
-        let retention = names.retention(&identity, self.retention)?;
-        let warnings = names.warnings;
         let restored = config::restore(&self.dir)?;
         let absolute_dir = std::path::absolute(&self.dir).unwrap_or_else(|_| self.dir.clone());
         if catalog.is_enabled() {

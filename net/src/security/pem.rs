@@ -10,7 +10,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 /// Enough for a system's CA bundle. The path may name an endless device by mistake.
 const READ_SIZE_MAX: u64 = 1 << 20;
 
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
+/// Reads a file of certificates or keys.
+pub fn read(path: &Path) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(READ_SIZE_MAX).read_to_end(&mut bytes))

@@ -23,6 +23,9 @@ const CONFIG_VARIABLE: &str = "RINGWOOD_SERVE_CONFIG";
 /// systemd expands it into flags.
 const FLAGS_VARIABLE: &str = "RINGWOOD_SERVE_FLAGS";
 
+/// These come only from the command line.
+const FLAGS_ONLY: [&str; 3] = ["config", "unset", "check"];
+
 type Environment = BTreeMap<String, OsString>;
 
 #[derive(Debug, clap::Args)]
@@ -35,6 +38,9 @@ pub(crate) struct Flags {
     /// Ignore the file and the environment for these options, and for those that need them
     #[arg(long, value_name = "OPTION,..", value_delimiter = ',')]
     unset: Vec<String>,
+    /// Check the settings, certificates and addresses, and exit; the node may be running
+    #[arg(long)]
+    pub(crate) check: bool,
     /// Messages for the server log, which starts after the command line is parsed.
     #[arg(skip)]
     pub(crate) notes: Vec<String>,
@@ -65,7 +71,7 @@ pub(crate) fn with_optional_value(arg: Arg) -> Arg {
 }
 
 fn options(serve: &Command) -> impl Iterator<Item = &Arg> {
-    let is_option = |it: &&Arg| !it.is_global_set() && !["config", "unset"].contains(&key(it));
+    let is_option = |it: &&Arg| !it.is_global_set() && !FLAGS_ONLY.contains(&key(it));
     serve.get_arguments().filter(is_option)
 }
 
@@ -236,6 +242,7 @@ fn from_file<'a>(
         }
         let value = match is_of::<PathBuf>(option) && !entry.value.is_empty() {
             true => toml_file::resolve(file, &entry.value).into(),
+            false if is_of::<(String, PathBuf)>(option) => resolve_each(file, &entry.value).into(),
             false => entry.value.into(),
         };
         settings.push(Setting {
@@ -245,6 +252,15 @@ fn from_file<'a>(
         });
     }
     Ok(settings)
+}
+
+/// Resolves the paths in a list of `NAME=FILE`.
+fn resolve_each(file: &Path, list: &str) -> String {
+    let resolve = |item: &str| match item.split_once('=').filter(|it| !it.1.is_empty()) {
+        Some((name, path)) => format!("{name}={}", toml_file::resolve(file, path).display()),
+        None => item.to_owned(),
+    };
+    Vec::from_iter(lists::normalise(list).split(',').map(resolve)).join(",")
 }
 
 impl Setting<'_> {

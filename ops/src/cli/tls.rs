@@ -84,13 +84,16 @@ pub(crate) fn load(
     key: Option<&Path>,
     ca: Option<&Path>,
 ) -> Result<Tls, Failure> {
-    let beside = certificate.with_extension("key");
-    let key = key.unwrap_or_else(
-        || match !beside.exists() && pem::has_private_key(certificate) {
-            true => certificate,
-            false => &beside,
-        },
-    );
+    let key = key.map_or_else(|| key_of(certificate), Path::to_owned);
     let ca = ca.map_or_else(|| certificate.with_file_name(CA_FILE), Path::to_owned);
     Tls::load(ca, certificate, key).map_err(refusal::refused)
+}
+
+/// Where a certificate's key is by default.
+pub(crate) fn key_of(certificate: &Path) -> PathBuf {
+    let beside = certificate.with_extension("key");
+    match !beside.exists() && pem::has_private_key(certificate) {
+        true => certificate.to_owned(),
+        false => beside,
+    }
 }

@@ -42,10 +42,14 @@ pub(super) fn parse_host(text: &str) -> Result<String, String> {
 }
 
 impl Flags {
-    pub(super) fn bind(self) -> Result<Option<Bound>, Failure> {
+    pub(super) fn address(&self) -> Option<SocketAddr> {
+        self.http
+    }
+
+    pub(super) fn bind(&self) -> Result<Option<Bound>, Failure> {
         let bound = self.http.map(bind).transpose()?;
         Ok(bound.map(|bound| Bound {
-            hosts: self.http_host,
+            hosts: self.http_host.clone(),
             audience: self.http_records,
             ..bound
         }))

@@ -1,12 +1,20 @@
 //! The Kafka flags of `serve` and `dev`.
 
+mod certificate;
+mod listeners;
+mod oauth;
+mod tokens;
+
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringwood_core::limits::GROUP_COUNT_MAX;
+use ringwood_kafka::port::{DEFAULT, Port};
 use ringwood_kafka::{Listener, ListenerBuilder};
 use ringwood_net::Node;
 
+pub(super) use self::certificate::Certificate;
 use crate::cli::address;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::units::{parse_age, parse_count, parse_duration, parse_size};
@@ -44,6 +52,30 @@ pub(crate) struct Flags {
     /// Memory for transactional ids and open transactions; set on every node [default: 96MiB]
     #[arg(long, requires = "kafka", value_name = "SIZE", value_parser = parse_memory)]
     kafka_transaction_memory: Option<usize>,
+    #[command(flatten)]
+    listeners: listeners::Flags,
+    #[command(flatten)]
+    oauth: oauth::Flags,
+}
+
+/// The listeners that the flags describe, before they are bound.
+pub(super) struct Plan {
+    /// The default one is the first.
+    pub(super) ports: Vec<Port>,
+    pub(super) certificates: Vec<Arc<certificate::Served>>,
+    pub(super) provider: Option<oauth::Provider>,
+}
+
+impl Plan {
+    /// Keeps the certificates and the provider's keys current, for as long as this runtime runs.
+    pub(super) fn follow(self, listener: &Listener) {
+        for certificate in self.certificates {
+            tokio::spawn(certificate.reload());
+        }
+        if let Some(provider) = self.provider {
+            tokio::spawn(provider.follow(listener.counters()));
+        }
+    }
 }
 
 fn parse_delay(text: &str) -> Result<Duration, String> {
@@ -78,22 +110,35 @@ pub(super) fn parse_partitions(text: &str) -> Result<u16, String> {
 }
 
 impl Flags {
-    pub(super) fn address(&self) -> Option<SocketAddr> {
-        self.kafka
-    }
-
-    pub(super) fn bind(self) -> Result<Option<ListenerBuilder>, Failure> {
+    pub(super) fn plan(&self, has_tls: bool) -> Result<Option<Plan>, Failure> {
         let Some(address) = self.kafka else {
             return Ok(None);
         };
-        if address.ip().is_unspecified() && self.kafka_advertise.is_none() {
-            return Err(Failure::new(
-                Exit::Usage,
-                format!("Kafka clients cannot connect to {address}"),
-            )
-            .fix("add --kafka-advertise with this machine's HOST:PORT"));
+        let default = Port {
+            advertised: self.kafka_advertise.clone(),
+            ..Port::new(DEFAULT, address)
+        };
+        let provider = self.oauth.provider(has_tls)?;
+        let mut ports = self.listeners.ports(default, has_tls, provider.is_some())?;
+        Ok(Some(Plan {
+            certificates: self.listeners.add_certificates(&mut ports)?,
+            ports,
+            provider,
+        }))
+    }
+
+    pub(super) fn bind(&self, plan: &Plan) -> Result<ListenerBuilder, Failure> {
+        let (default, others) = (&plan.ports[0], &plan.ports[1..]);
+        let mut builder = Listener::bind_port(default.clone()).map_err(unbound(default.address))?;
+        for port in others {
+            builder = builder
+                .add_port(port.clone())
+                .map_err(unbound(port.address))?;
         }
-        let mut builder = bind(address)?
+        if let Some(provider) = &plan.provider {
+            builder = builder.tokens(provider.verifier.clone());
+        }
+        builder = builder
             .auto_create(self.kafka_auto_create)
             .partitions(self.kafka_partitions)
             .offset_retention(self.kafka_offset_retention);
@@ -112,22 +157,22 @@ impl Flags {
         if let Some(size) = self.kafka_transaction_memory {
             builder = builder.transaction_memory(size);
         }
-        Ok(Some(
-            self.kafka_advertise
-                .into_iter()
-                .fold(builder, ListenerBuilder::advertise),
-        ))
+        Ok(builder)
     }
 }
 
 pub(super) fn bind(address: SocketAddr) -> Result<ListenerBuilder, Failure> {
-    Listener::bind(address).map_err(|error| {
+    Listener::bind(address).map_err(unbound(address))
+}
+
+fn unbound(address: SocketAddr) -> impl Fn(std::io::Error) -> Failure {
+    move |error| {
         Failure::new(
             Exit::Refused,
             format!("cannot listen for Kafka clients on {address}: {error}"),
         )
         .fix("use a free port of this machine")
-    })
+    }
 }
 
 pub(super) fn start(builder: ListenerBuilder, node: &Node) -> Result<Listener, Failure> {

@@ -1,5 +1,7 @@
 //! `serve`: runs one node until it is stopped or fails.
 
+mod check;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,7 +13,7 @@ use ringwood_net::config::read_topology;
 
 use ringwood_net::disk::storage_warning;
 use ringwood_net::ring::{IoBackend, Lever, RingOptions, SpinMode};
-use ringwood_net::{Node, VoterAddress};
+use ringwood_net::{Node, NodeBuilder, VoterAddress};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use sd_notify::NotifyState;
 
@@ -42,7 +44,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 Examples:
   ringwood serve /var/lib/ringwood
   ringwood serve /var/lib/ringwood --listen 0.0.0.0:7401
-  ringwood serve --config /etc/ringwood/ringwood.toml --poll=false --unset kafka"
+  ringwood serve --config /etc/ringwood/ringwood.toml --poll=false --unset kafka
+  ringwood serve --config /etc/ringwood/ringwood.toml --check"
 )]
 pub(crate) struct Args {
     /// Data directory created by 'init'
@@ -235,49 +238,35 @@ fn retentions(
     Ok(retentions)
 }
 
-pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
-    let mut stop = Stop::listen()?;
-    if let Some(parent) = args.die_with
-        && !is_bound_to(parent)?
-    {
-        return Ok(Exit::Interrupted);
-    }
-    if args.die_with.is_none() {
-        args.settings.notes.iter().for_each(output::message);
-    }
-
-    let kafka_address = args.kafka.address();
-    let kafka = args.kafka.bind()?;
-    let http = args.http.bind()?;
+fn builder(args: &Args, retentions: &BTreeMap<String, Retention>) -> Result<NodeBuilder, Failure> {
     let mut ring = RingOptions {
         spin: args.spin,
         ..RingOptions::default()
     };
-    ring.setup.without = args.without;
+    ring.setup.without = args.without.clone();
     let mut builder = Node::builder(&args.dir)
         .ring(ring)
         .io_backend(args.io_backend)
         .poll(args.poll)
         .buffered_io(args.buffered_io)
-        .dial(args.dial)
+        .dial(args.dial.clone())
         .balance_leaders(!args.no_balance)
         .election_timeout_min(args.election_timeout_min)
         .election_timeout_max(args.election_timeout_max)
         .read_lease(args.read_lease.unwrap_or_default())
-        .rack(args.rack.unwrap_or_default())
+        .rack(args.rack.clone().unwrap_or_default())
         .lock_memory();
-    if let Some(cpus) = args.cpus {
+    if let Some(cpus) = args.cpus.clone() {
         builder = builder.cpus(cpus);
     }
     if let Some(size) = args.client_memory {
         builder = builder.client_memory(usize::try_from(size).unwrap_or(usize::MAX));
     }
-    builder = match args.read_cache {
-        Some(size) => builder.read_cache(usize::try_from(size).unwrap_or(usize::MAX)),
-        None => builder.read_cache_by_memory(kafka.as_ref().map_or(0, |it| it.memory_size())),
-    };
+    if let Some(size) = args.read_cache {
+        builder = builder.read_cache(usize::try_from(size).unwrap_or(usize::MAX));
+    }
     builder = args.tls.apply(builder, args.gossip_key_file.as_deref())?;
-    if let Some(path) = args.gossip_key_file {
+    if let Some(path) = &args.gossip_key_file {
         builder = builder.gossip_key_file(path);
     }
     if args.one_write {
@@ -289,15 +278,41 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     if let Some(address) = args.listen {
         builder = builder.listen(address);
     }
-    if let Some(name) = args.node {
+    if let Some(name) = &args.node {
         builder = builder.expect_name(name);
     }
     if !args.voters.is_empty() {
-        builder = builder.voters(args.voters);
+        builder = builder.voters(args.voters.clone());
     }
-    let mut retentions = retentions(args.retain_size, args.retain_for)?;
-    for (log, retention) in &retentions {
+    for (log, retention) in retentions {
         builder = builder.retain(log, *retention);
+    }
+    Ok(builder)
+}
+
+pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
+    if args.settings.check {
+        args.settings.notes.iter().for_each(output::message);
+        return check::run(&args).await;
+    }
+    let mut stop = Stop::listen()?;
+    if let Some(parent) = args.die_with
+        && !is_bound_to(parent)?
+    {
+        return Ok(Exit::Interrupted);
+    }
+    if args.die_with.is_none() {
+        args.settings.notes.iter().for_each(output::message);
+    }
+
+    let plan = args.kafka.plan(args.tls.is_on())?;
+    let kafka = plan.as_ref().map(|it| args.kafka.bind(it)).transpose()?;
+    let ports = Vec::from_iter(kafka.iter().flat_map(|it| it.ports().cloned()));
+    let http = args.http.bind()?;
+    let mut retentions = retentions(args.retain_size.clone(), args.retain_for.clone())?;
+    let mut builder = builder(&args, &retentions)?;
+    if args.read_cache.is_none() {
+        builder = builder.read_cache_by_memory(kafka.as_ref().map_or(0, |it| it.memory_size()));
     }
     // A stalled disk can block startup, and must not block signal handling.
     let mut starting = tokio::task::spawn_blocking(move || builder.start());
@@ -312,6 +327,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let kafka = kafka
         .map(|builder| kafka::start(builder, &node))
         .transpose()?;
+    if let Some((plan, listener)) = plan.zip(kafka.as_ref()) {
+        plan.follow(listener);
+    }
     let http = http
         .map(|bound| bound.start(&node, kafka.as_ref()))
         .transpose()?;
@@ -319,7 +337,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     if args.die_with.is_none() {
         output::message(format!("storage: {}", node.storage()));
         warn_of_storage(&args.dir);
-        tls::warn_of_plaintext(&node, kafka_address);
+        tls::warn_of_plaintext(&node, &ports);
         if let Some(memory) = node.memory() {
             output::message(memory);
         }
@@ -327,6 +345,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         output::message(format!("shards: {}", node.shard_count()));
         if let Some(listener) = &kafka {
             output::message(format!("kafka: {}", listener.advertised()));
+            for port in &ports[1..] {
+                output::message(format!("kafka '{}': {}", port.name, port.advertised()));
+            }
             if read_topology(&args.dir).is_ok_and(|it| !it.logs.contains_key(&CATALOG)) {
                 output::message(
                     "warning: Kafka clients need the catalog\n  fix: run 'ringwood cluster upgrade'",

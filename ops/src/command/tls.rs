@@ -1,11 +1,12 @@
 //! The TLS flags of `serve`.
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use ringwood_net::security::TlsMode;
+use ringwood_kafka::port::{Method, Port};
+use ringwood_net::security::{Tls, TlsMode};
 use ringwood_net::{Node, NodeBuilder};
 
+use super::kafka::Certificate;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output;
 use crate::cli::tls::{self, GOSSIP_KEY_FILE};
@@ -40,6 +41,19 @@ enum Mode {
 }
 
 impl Flags {
+    pub(super) fn is_on(&self) -> bool {
+        self.tls_cert.is_some()
+    }
+
+    /// The node's credentials, and its certificate as clients see it.
+    pub(super) fn load(&self) -> Result<Option<(Tls, Certificate)>, Failure> {
+        let (Some(path), key) = (&self.tls_cert, self.tls_key.as_deref()) else {
+            return Ok(None);
+        };
+        let tls = tls::load(path, key, self.tls_ca.as_deref())?;
+        Ok(Some((tls, Certificate::load(path, key)?)))
+    }
+
     /// Without `--gossip-key-file`, the gossip key is the one beside the certificate.
     pub(super) fn apply(
         &self,
@@ -75,14 +89,14 @@ impl Flags {
 }
 
 /// Warns if unauthenticated clients could use one of the node's ports, or if it ignores the cluster's grants.
-pub(super) fn warn_of_plaintext(node: &Node, kafka: Option<SocketAddr>) {
+pub(super) fn warn_of_plaintext(node: &Node, kafka: &[Port]) {
     let security = node.security();
-    let exposed = [node.address()]
-        .into_iter()
-        .chain(kafka)
-        .find(|it| !it.ip().to_canonical().is_loopback());
+    let own = security.accepts_plaintext().then(|| node.address());
+    let kafka = (kafka.iter()).filter(|it| it.accepts(Method::Plaintext, &security));
+    let open = Vec::from_iter(own.into_iter().chain(kafka.map(|it| it.address)));
+    let exposed = open.iter().find(|it| !it.ip().to_canonical().is_loopback());
     let cause = match exposed {
-        _ if !security.accepts_plaintext() => return,
+        _ if open.is_empty() => return,
         Some(address) => format!(
             "{address} accepts plaintext, so anyone who can reach it may read, change and delete all data"
         ),
@@ -92,6 +106,9 @@ pub(super) fn warn_of_plaintext(node: &Node, kafka: Option<SocketAddr>) {
         None => return,
     };
     let fix = match security.server_config() {
+        Some(_) if own.is_none() => {
+            "remove 'plaintext' from --kafka-listener-logins, unless its network is trusted"
+        }
         Some(_) => "finish the move to TLS with --tls-mode require",
         None => "use TLS; see 'ringwood cert --help'",
     };

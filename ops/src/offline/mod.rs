@@ -4,7 +4,7 @@
 pub(crate) mod damage;
 pub(crate) mod donor;
 mod file;
-mod holder;
+pub(crate) mod holder;
 pub(crate) mod journal;
 pub(crate) mod log;
 pub(crate) mod repair;

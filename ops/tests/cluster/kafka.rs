@@ -1,7 +1,7 @@
 //! The Kafka listeners of real nodes.
 
 mod batches;
-mod clients;
+pub(crate) mod clients;
 mod commands;
 mod compaction;
 mod fetch;
@@ -9,6 +9,7 @@ mod groups;
 mod isolation;
 mod large;
 mod leaders;
+mod listeners;
 mod memory;
 mod oracle;
 pub(crate) mod placement;

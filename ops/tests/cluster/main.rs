@@ -43,6 +43,7 @@ mod retention;
 mod security;
 mod service;
 mod settings;
+mod settings_check;
 mod shards;
 #[path = "../../../net/tests/it/skip.rs"]
 mod skip;

@@ -7,7 +7,10 @@ mod grants;
 mod kafka;
 mod kafka_grants;
 mod lifecycle;
+mod logins;
+mod namespaces;
 mod nodes;
+mod oauth;
 
 use std::fs::{self, File};
 use std::io::{Read, Write};

@@ -9,6 +9,7 @@ use crate::Broker;
 use crate::access::User;
 use crate::group::{SESSION_TIMEOUTS, heartbeat_interval};
 use crate::names::OFFSETS_TOPIC;
+use crate::port::Port;
 use crate::settings::{self, Kind, Settings};
 use crate::survey::broker_id;
 use crate::wire::request::Edit;
@@ -93,9 +94,9 @@ impl Broker {
             .ok_or(Error::new(Code::InvalidRequest, cause))
     }
 
-    pub(super) fn broker_entries(&self, name: &str) -> Result<Vec<Entry>, Error> {
+    pub(super) fn broker_entries(&self, port: &Port, name: &str) -> Result<Vec<Entry>, Error> {
         let (id, it, topology) = (self.check_own_id(name)?, &self.settings, self.topology());
-        let protocol = self.security.server_config().map_or("PLAINTEXT", |_| "SSL");
+        let protocol = (port.server_config(&self.security)).map_or("PLAINTEXT", |_| "SSL");
         let millis = |time: std::time::Duration| time.as_millis().to_string();
         let retention = it.offset_retention;
         let retention = retention.map_or(i32::MAX as u64, |it| it.as_secs().div_ceil(60));
@@ -106,7 +107,7 @@ impl Broker {
         let group_replicas = groups.map_or(replicas, |it| it.voters.len()).to_string();
         #[rustfmt::skip]
         let own = [
-            ("advertised.listeners", format!("{protocol}://{}", it.advertised), Kind::Text),
+            ("advertised.listeners", format!("{protocol}://{}", port.advertised()), Kind::Text),
             ("auto.create.topics.enable", it.auto_create.to_string(), Kind::Boolean),
             ("broker.id", id.clone(), INT),
             ("default.replication.factor", replicas.to_string(), INT),
@@ -116,7 +117,7 @@ impl Broker {
             ("group.initial.rebalance.delay.ms", millis(it.initial_rebalance_delay), INT),
             ("group.max.session.timeout.ms", millis(*SESSION_TIMEOUTS.end()), INT),
             ("group.min.session.timeout.ms", millis(*SESSION_TIMEOUTS.start()), INT),
-            ("listeners", format!("{protocol}://{}", it.address), Kind::Text),
+            ("listeners", format!("{protocol}://{}", port.address), Kind::Text),
             ("log.dir", self.directory.clone(), Kind::Text),
             ("log.dirs", self.directory.clone(), Kind::Text),
             ("log.retention.hours", "-1".into(), INT),

@@ -37,11 +37,10 @@ fn every_option_can_come_from_the_file_or_the_environment() {
     let root = command();
     let serve = root.find_subcommand("serve").unwrap();
     // The address comes first, so that no other sample is looked up as a host name.
-    let samples =
-        "127.0.0.1:9 /x 7 70ms 70s 32MiB a=127.0.0.1:9 a=1GB a=1d never epoll CoopTaskrun a";
+    let samples = "127.0.0.1:9 /x 7 70ms 70s 32MiB a=/x a=127.0.0.1:9 a=1GB a=1d a=plain never epoll CoopTaskrun https://a a";
     for arg in serve.get_arguments().filter(|it| !it.is_global_set()) {
         let name = key(arg);
-        if ["config", "unset"].contains(&name) {
+        if FLAGS_ONLY.contains(&name) {
             continue;
         }
         // Others require these.

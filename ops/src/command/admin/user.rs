@@ -46,7 +46,7 @@ enum Subcommand {
     Grant(Grants),
     /// Remove grants
     Revoke(Grants),
-    /// Set a user's password for SASL/SCRAM on the Kafka port; it is read from stdin
+    /// Set a user's password for SASL/SCRAM and SASL/PLAIN on the Kafka port; it is read from stdin
     Password {
         /// The user
         #[arg(value_parser = parse_user)]

@@ -20,6 +20,7 @@ use ringwood_core::id::NodeId;
 use ringwood_core::shard::observe::{ElectionCause, Histogram, Observation, PeerObservation};
 use ringwood_core::topology::CATALOG;
 use ringwood_kafka::Counters;
+use ringwood_kafka::port::Method;
 use ringwood_net::node::observe::NodeObservation;
 
 use super::consumers::Lags;
@@ -241,6 +242,18 @@ impl Scrape {
         let Some(kafka) = &self.kafka else {
             return Ok(());
         };
+        let connections = kafka.connections.iter().map(|(name, count)| (&**name, count.load(Ordering::Relaxed)));
+        out.gauges("kafka_connections", "Open connections of Kafka clients.", "listener", connections)?;
+        let by_method = |counts: &[AtomicU64]| [Method::Scram, Method::Plain, Method::Oauth].map(|it| (it.name(), counts[it as usize].load(Ordering::Relaxed)));
+        out.counters("kafka_logins", "SASL logins that have succeeded.", "method", by_method(&kafka.logins))?;
+        out.counters("kafka_failed_logins", "SASL logins that have failed.", "method", by_method(&kafka.failed_logins))?;
+        out.gauge("kafka_waiting_logins", "Logins whose password or token has yet to be checked.", kafka.waiting_logins.load(Ordering::Relaxed))?;
+        out.counters("kafka_oauth_sessions", "Connections that have logged in again with a token, or were closed because theirs had expired.", "result", [
+            ("renewed", kafka.renewed_sessions.load(Ordering::Relaxed)),
+            ("expired", kafka.expired_sessions.load(Ordering::Relaxed)),
+        ])?;
+        out.gauge("kafka_oauth_keys_time_seconds", "When the OAuth provider's keys were last read, in Unix time; 0 if never.", kafka.keys_read_at.load(Ordering::Relaxed))?;
+        out.counter("kafka_oauth_key_failures", "Failed reads of the OAuth provider's keys.", kafka.failed_key_reads.load(Ordering::Relaxed))?;
         out.counters("kafka_fetched_bytes", "Records in Fetch responses, by whether the listener copied them.", "path", [
             ("copied", kafka.copied.load(Ordering::Relaxed)),
             ("shared", kafka.shared.load(Ordering::Relaxed)),
@@ -299,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_cluster_has_at_most_500_series_which_include_the_worst_cases() {
+    fn the_largest_cluster_has_at_most_600_series_which_include_the_worst_cases() {
         let node = |id| Node {
             name: format!("n{id}"),
             address: String::new(),
@@ -365,7 +378,10 @@ mod tests {
                 gossip: Default::default(),
                 disk: Some((1, 2)),
             },
-            kafka: Some(Arc::default()),
+            kafka: Some(Arc::new(Counters {
+                connections: (0..8).map(|it| (format!("l{it}"), 0.into())).collect(),
+                ..Counters::default()
+            })),
             consumers: Some(
                 (0..5_000)
                     .rev()
@@ -380,7 +396,7 @@ mod tests {
         }));
         let text = scrape.text();
         let series = Vec::from_iter(text.lines().filter(|line| !line.starts_with('#')));
-        assert!(series.len() <= 500, "{} series", series.len());
+        assert!(series.len() <= 600, "{} series", series.len());
         println!("{} series", series.len());
         for expected in [
             "ringwood_peer_lag_bytes{peer=\"n1000\"} 16000",

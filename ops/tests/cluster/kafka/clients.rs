@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use super::Brokers;
 use crate::nodes::{command, succeed};
 
-pub(super) fn source(path: &str) -> PathBuf {
+pub(crate) fn source(path: &str) -> PathBuf {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/kafka")).join(path)
 }
 
 /// Finds a product of `.ci/build-kafka-clients`, or reports that the test is skipped.
-pub(super) fn built(name: &str) -> Option<PathBuf> {
+pub(crate) fn built(name: &str) -> Option<PathBuf> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("kafka-clients");
     let found = Some(folder.join(name)).filter(|path| path.exists());
     if found.is_none() {

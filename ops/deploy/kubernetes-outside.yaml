@@ -1,0 +1,16 @@
+# Opens Kafka to clients outside Kubernetes. Turn on TLS first, or anyone who reaches a machine has all rights.
+# See docs/operate/deploying.md.
+apiVersion: v1
+kind: Service
+metadata:
+  name: ringwood-outside
+spec:
+  type: NodePort
+  # Each machine passes connections only to its own pod, so its address names one broker.
+  externalTrafficPolicy: Local
+  # Clients are told of every running broker.
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: ringwood
+  ports:
+    - { name: kafka-outside, port: 9094, nodePort: 30094 }
