@@ -100,6 +100,8 @@ pub struct Fragments {
     pub indexes: Range<u64>,
     /// The stub's first offset.
     pub offset: Offset,
+    /// The offset after its last record.
+    pub end: Offset,
     group: GroupId,
     stub: Stub,
     checked: FragmentsSum,
@@ -115,6 +117,7 @@ impl Fragments {
             indexes: first..header.index.0,
             group: header.group,
             offset: header.first_offset,
+            end: header.next_offset(),
             stub,
             checked: FragmentsSum::default(),
         })

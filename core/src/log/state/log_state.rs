@@ -31,7 +31,7 @@ pub(crate) struct LogState {
     /// The time mark of the last block with records.
     pub(crate) time: u32,
     pub(crate) transactions: Transactions,
-    /// Every stub and fragment has a first offset below this.
+    /// Every stub and fragment has its offsets below this. A fragment counts with the offset that follows it.
     pub(crate) large_end: Offset,
 }
 
@@ -60,7 +60,7 @@ pub(crate) enum Change {
         end: Offset,
     },
     Transaction(Box<Step>),
-    /// From the header of a stub's or a fragment's block: its first offset and time mark.
+    /// From the header of a stub's or a fragment's block: its last offset and time mark.
     Large(Offset, u32),
 }
 
@@ -138,7 +138,11 @@ impl Change {
     pub(crate) fn of(block: &Block<'_>) -> Option<Self> {
         let header = block.header();
         if block.stub().is_some() || block.fragment().is_some() {
-            return Some(Self::Large(header.first_offset, block.time_mark()));
+            let last = Offset(header.next_offset().0.saturating_sub(1));
+            return Some(Self::Large(
+                last.max(header.first_offset),
+                block.time_mark(),
+            ));
         }
         if header.kind != BlockKind::Configuration {
             if block.time_mark() == 0 {

@@ -416,7 +416,10 @@ impl Requests<'_> {
             && let Some(block) = self.replicas.journal.open_block()
         {
             let change = match conditions.is_large {
-                true => Change::Large(first_offset, block.time_mark),
+                true => {
+                    let more = u64::from(header.record_count).saturating_sub(1);
+                    Change::Large(Offset(first_offset.0 + more), block.time_mark)
+                }
                 false => Change::Time(block.time_mark),
             };
             group.on_state_changed(index, change);

@@ -7,6 +7,7 @@ use super::Requests;
 use crate::InlineVec;
 use crate::frame::code::FetchOutcome;
 use crate::id::Index;
+use crate::limits::APPEND_RECORD_COUNT_MAX;
 use crate::shard::common::{Slot, trusted_blocks};
 use crate::shard::reader::{FetchRequest, Job, Purpose, ReadResult, Want};
 
@@ -52,12 +53,21 @@ impl Requests<'_> {
         result: ReadResult,
     ) {
         let group = &self.replicas.groups[slot];
-        let start = group.trims().start();
         let is_deleted = request.from.0 < group.first_kept().0 && !group.is_front_lost();
         let outcome = match result {
             ReadResult::Found(found) => {
-                let header = trusted_blocks(&found.slices).next().map(|it| *it.header());
-                if header.is_some_and(|it| it.first_offset >= start) {
+                let block = trusted_blocks(&found.slices).next();
+                let block = block.map(|it| (it.header().first_offset, it.fragment().is_some()));
+                // The start may lie within a large append, and a fragment does not tell where that ends.
+                let is_readable = block.is_some_and(|(first, is_fragment)| {
+                    let reach = if is_fragment {
+                        APPEND_RECORD_COUNT_MAX as u64
+                    } else {
+                        1
+                    };
+                    first.0 + reach > group.trims().start().0
+                });
+                if is_readable {
                     self.cx.counters.read_miss_bytes += found.size() as u64;
                     let (slices, _) = found.into_owned(&mut self.cx.counters.read_copied_bytes);
                     return self.reply_blocks(slot, request, slices);

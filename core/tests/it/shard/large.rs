@@ -57,8 +57,12 @@ impl Log {
     }
 
     fn append(&mut self, id: u64, size: usize) -> Result<u64, AppendError> {
+        self.submit(id, records(id, size))
+    }
+
+    fn submit(&mut self, id: u64, records: Records) -> Result<u64, AppendError> {
         let (mut remote, now) = (Remote::new(100 + id, LONG), self.cluster.now);
-        remote.submit(now, self.group, 0, records(id, size), Options::default());
+        remote.submit(now, self.group, 0, records, Options::default());
         self.cluster.until("the result", |cluster| {
             remote.turn(cluster);
             !remote.results.is_empty()
@@ -180,6 +184,27 @@ fn the_first_record_after_a_trim_survives_restarts_repairs_and_moves() {
         assert_eq!(log.read(start).as_ref(), Ok(&expected), "from {start}");
     }
     assert!(log.segment_count(1) <= 2 && segment_count > 6);
+}
+
+#[test]
+fn a_trim_within_a_large_append_leaves_its_later_records() {
+    let mut log = Log::new(3);
+    assert_eq!(log.append(0, 100), Ok(0));
+    for first in [1, 5] {
+        let messages = (first..first + 4).map(|id| Message::new(value(id, 45_000)));
+        let records = Records::large(messages.collect(), FRAGMENT_SIZE);
+        assert_eq!(log.submit(first, records), Ok(first));
+    }
+    for (start, nodes) in [(3, [3]), (4, [0]), (7, [1]), (8, [2])] {
+        let expected = BTreeMap::from_iter((start..9).map(|id| (id, (id, 45_000))));
+        log.cluster.trim(log.group, start);
+        log.cluster.run(200);
+        assert_eq!(log.read(start).as_ref(), Ok(&expected), "from {start}");
+        log.move_to(&nodes);
+        log.cluster.restart(nodes[0]);
+        log.cluster.run(200);
+        assert_eq!(log.read(start), Ok(expected), "from {start}, moved");
+    }
 }
 
 #[test]

@@ -70,10 +70,10 @@ impl Client {
         fragments: &Fragments,
         mode: ReadMode,
     ) -> impl Stream<Item = Result<FetchedBlocks, FetchError>> + Send + use<> {
-        let (client, offset) = (self.clone(), fragments.offset.0);
+        let (client, end) = (self.clone(), fragments.end.0);
         // A replica that lacks the fragments of an untrimmed record must not make its reader skip it.
         let explain = move |error| match error {
-            FetchError::Trimmed { first_offset } if first_offset <= offset => FetchError::Damaged,
+            FetchError::Trimmed { first_offset } if first_offset < end => FetchError::Damaged,
             error => error,
         };
         let read = move |index| {

@@ -62,12 +62,31 @@ impl Group {
     }
 
     /// The offset from which blocks must stay. A large append at the log's start may have fragments before
-    /// the block and the segment that hold that offset, but none before the previous record.
+    /// the block and the segment that hold that offset, but none before the record that precedes its block.
     /// `None` if there is no such record, so that all blocks stay.
     pub(crate) fn stored_start(&self) -> Option<Offset> {
-        let start = self.trims.start();
-        let may_have_fragments = start < self.producers().state().large_end;
-        start.0.checked_sub(may_have_fragments.into()).map(Offset)
+        let (start, end) = (self.trims.start(), self.end_offset());
+        // A replica that is behind the start may have fragments whose stub will reach beyond it.
+        let large_end = self.producers().state().large_end;
+        if start >= large_end && large_end <= end {
+            return Some(start);
+        }
+        let block_start = self.block_start(start.min(end));
+        block_start.0.checked_sub(1).map(Offset)
+    }
+
+    /// The first offset of the block that holds `offset`. For a block that has left the tail, it is that of
+    /// its segment.
+    fn block_start(&self, offset: Offset) -> Offset {
+        let (tail, segments) = (self.tail(), &self.segments);
+        let index = tail.index_of_offset(offset);
+        let before = index.and_then(|it| tail.base_at(Index(it.0.checked_sub(1)?)));
+        let segment = segments.file(segments.number_at(offset));
+        match (before, segment) {
+            (Some(before), _) => before.next_offset,
+            (None, Some(it)) if offset < self.end_offset() => it.header.first_offset.min(offset),
+            (None, _) => offset,
+        }
     }
 
     /// The first segment that must stay.
