@@ -104,6 +104,14 @@ pub struct PendingBatch {
     pub(super) count: u64,
 }
 
+impl PendingBatch {
+    /// The outcome of its first record, which the others share.
+    #[doc(hidden)]
+    pub fn into_first(self) -> Pending {
+        self.first
+    }
+}
+
 impl Future for PendingBatch {
     type Output = Result<Committed, AppendError>;
 

@@ -5,7 +5,10 @@ mod planner;
 
 use std::collections::BTreeMap;
 
+use ringwood_core::client::{AppendError, check_batch};
+use ringwood_core::log::block::batch::NO_TIMESTAMP;
 use ringwood_net::client::admin::{LogView, Overview};
+use ringwood_net::client::{Batch, Client, Message, Pending};
 
 pub use self::partitioner::partition_for_key;
 pub use self::planner::{Planner, Replicas};
@@ -42,6 +45,18 @@ pub fn all(overview: &Overview) -> Vec<Topic<'_>> {
 #[must_use]
 pub fn find<'a>(overview: &'a Overview, name: &str) -> Option<Topic<'a>> {
     all(overview).into_iter().find(|it| it.name == name)
+}
+
+/// Queues a record for a partition. One whose key or headers exceed the native limits is stored as a Kafka batch.
+pub async fn enqueue(client: &Client, log: &str, message: Message) -> Pending {
+    let checked = check_batch(std::slice::from_ref(&message));
+    let Err(AppendError::KeyTooLarge | AppendError::HeadersTooLarge) = checked else {
+        return client.enqueue_message(log, message).await;
+    };
+    let time = message.timestamp.unwrap_or(NO_TIMESTAMP);
+    let payload = crate::wire::batch::of_message(&message).to_payload(0, time);
+    let batch = Batch::encoded(payload, 1).large(true);
+    client.enqueue_batch(log, batch).await.into_first()
 }
 
 impl Topic<'_> {

@@ -140,6 +140,19 @@ pub(crate) fn append(
     next
 }
 
+/// An uncompressed batch of one message.
+pub(crate) fn of_message(message: &Message) -> Batch {
+    let (mut bytes, size, needs_one) = (Vec::new(), 0, true);
+    encode_one(
+        0,
+        [message].into_iter(),
+        Limit { size, needs_one },
+        0,
+        &mut bytes,
+    );
+    Batch::parse(bytes.into()).expect("it has a header")
+}
+
 /// Sets the leader epoch of whole batches.
 fn set_epoch(mut batches: &mut [u8], epoch: i32) {
     while let Some((head, rest)) = batches.split_first_chunk_mut::<EPOCH_AT>() {

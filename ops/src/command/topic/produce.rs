@@ -6,7 +6,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringwood_kafka::topic::{Rules, partition_for_key};
+use ringwood_kafka::topic::{Rules, enqueue, partition_for_key};
 use ringwood_net::client::{AppendError, Client, FetchError, Message, NotCommittedReason, Pending};
 use serde_json::{Value, json};
 
@@ -222,10 +222,7 @@ impl Producer<'_> {
                 self.unkeyed_size / STICKY_SIZE % count
             }
         };
-        let pending = self
-            .client
-            .enqueue_message(&self.partitions.logs[index], message);
-        let pending = pending.await;
+        let pending = enqueue(self.client, &self.partitions.logs[index], message).await;
         // A record that the client refuses at once ends the input.
         let is_refused = pending.error().is_some();
         self.pending.push_back((index, pending));

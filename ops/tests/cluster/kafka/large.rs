@@ -77,6 +77,13 @@ fn large_records_pass_through_every_feature() {
     let usual = format!("small\nwide\n{repeated}\n");
     assert!(fleet.run("read usual-0") == usual);
     assert_released_clients_stop(fleet, "usual-0");
+    raw.create("copy", 1, 1, &[]);
+    let lines = fleet.run("topic consume usual -c 2 -o json");
+    fleet.feed("topic produce copy --input json", &lines.repeat(2));
+    let copies = records(&raw.call(11, &fetch("copy", &[1], 1 << 20)).responses[0].partitions[0]);
+    let wide = copies.iter().find(|it| it.offset == 1).unwrap();
+    assert!(wide.key.as_deref() == Some(&row.as_bytes()[..70_000]));
+    assert_eq!(fleet.run("read copy-0"), "small\nwide\n".repeat(2));
 
     // The native setting is the topic's.
     fleet.fails(
