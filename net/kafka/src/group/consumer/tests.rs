@@ -109,6 +109,10 @@ fn patterns_match_whole_names_of_topics() {
         (r"\Qa.\E.", "a.b"),
         (r"\\Q|a\.b", "a.b"),
         (r"(?i)b\d", "B7"),
+        (r"[\w-.]{3}", "a.b axb"),
+        (r"B[\d-_]|[a-c-x]+", "B7 axb"),
+        (r"a[[x]b|B[&&7~~]|a{", "B7 axb"),
+        (r"\141[^]x]\x{62}|[[:upper:]][]7]", "B7 a.b"),
     ] {
         assert_eq!(topics.matching(pattern).unwrap().join(" "), expected);
     }
@@ -116,9 +120,10 @@ fn patterns_match_whole_names_of_topics() {
         let code = topics.matching(pattern).unwrap_err().0;
         assert_eq!(code, Code::InvalidRegularExpression, "{pattern}");
     }
-    let (mut rng, pieces) = (Rng::with_seed(1), ["\\", "Q", "E", "é", "(", ")", ".*"]);
+    let (mut rng, pieces) = (Rng::with_seed(1), "\\ Q E é ( ) .* [ ] { } - :".split(' '));
     let results = (0..500).map(|_| {
-        let pattern = String::from_iter((0..5).flat_map(|_| rng.choice(pieces)));
+        let pattern =
+            String::from_iter((0..5).flat_map(|_| rng.choice(Vec::from_iter(pieces.clone()))));
         topics.matching(&pattern).is_ok()
     });
     assert_eq!(BTreeSet::from_iter(results).len(), 2);

@@ -103,28 +103,53 @@ impl Topics {
 fn compile(pattern: &str) -> Result<Regex, regex::Error> {
     let build = |pattern: &str| {
         let mut builder = RegexBuilder::new(pattern);
-        builder.unicode(false).size_limit(PROGRAM_SIZE_MAX).build()
+        builder
+            .unicode(false)
+            .octal(true)
+            .size_limit(PROGRAM_SIZE_MAX)
+            .build()
     };
-    let pattern = unquote(pattern);
+    let pattern = translate(pattern);
     // Within the parentheses, `a)(b` would be valid.
     build(&pattern).and_then(|_| build(&format!("^(?:{pattern})$")))
 }
 
-/// Replaces `\Q..\E`, which Java's `Pattern.quote` writes and the `regex` crate lacks.
-fn unquote(mut rest: &str) -> String {
-    let mut plain = String::new();
-    while let Some((before, after)) = rest.split_once('\\') {
-        plain += before;
-        if let Some(quoted) = after.strip_prefix('Q') {
+/// Rewrites what the `regex` crate reads differently: `\Q..\E`, which Java's `Pattern.quote` writes, a `{`
+/// that starts no repetition, and the characters that it takes for operators within a class.
+fn translate(mut rest: &str) -> String {
+    let (mut plain, mut in_class, mut can_start_range) = (String::new(), false, false);
+    while let Some(first) = rest.chars().next() {
+        if let Some(quoted) = rest.strip_prefix("\\Q") {
             let (literal, after) = quoted.split_once("\\E").unwrap_or((quoted, ""));
-            plain += &regex::escape(literal);
-            rest = after;
-        } else {
-            let mut after = after.chars();
-            plain.push('\\');
-            plain.extend(after.next());
-            rest = after.as_str();
+            (plain, rest) = (plain + &regex::escape(literal), after);
+            continue;
         }
+        let through = |end: &str| rest.find(end).map(|at| at + end.len());
+        let is_count = |it: &str| {
+            it.starts_with(|it: char| it.is_ascii_digit())
+                && it.bytes().all(|it| b"0123456789,".contains(&it))
+        };
+        let size = match first {
+            '\\' if rest.starts_with("\\x{") => through("}"),
+            '\\' => Some(rest.chars().take(2).map(char::len_utf8).sum()),
+            '[' if in_class => through(":]").filter(|_| rest.starts_with("[:")),
+            // A `]` at the start of a class is literal.
+            '[' => ["[^]", "[^", "[]", "["]
+                .iter()
+                .find(|it| rest.starts_with(**it))
+                .map(|it| it.len()),
+            '{' if !in_class => through("}").filter(|end| is_count(&rest[1..end - 1])),
+            '-' if in_class => Some(1).filter(|_| can_start_range),
+            '&' | '~' => None,
+            _ => Some(first.len_utf8()),
+        };
+        let (token, after) = rest.split_at(size.unwrap_or(1));
+        let ends_range = in_class && plain.ends_with('-') && !plain.ends_with("\\-");
+        plain.extend(size.is_none().then_some('\\'));
+        (plain, rest) = (plain + token, after);
+        let is_set = first == '[' || ["\\d", "\\s", "\\w"].contains(&&*token.to_ascii_lowercase());
+        can_start_range = !is_set && !ends_range && first != '-';
+        in_class = first == '[' || in_class && first != ']';
     }
-    plain + rest
+    plain
 }
