@@ -51,7 +51,7 @@ impl Broker {
         // The Java client does not go to a broker that the metadata does not list as a replica.
         let listed = log.listed_replicas(state.leader);
         let usable = near
-            .filter(|it| listed.contains(it))
+            .filter(|it| listed.contains(it) && log.voters.contains(it))
             .filter(|it| view.brokers.contains_key(it) && is_in_sync(&view.status, log, *it))
             .min_by_key(|it| Some(*it) != state.leader);
         usable.map_or(Replica::Leader, |node| {

@@ -240,16 +240,15 @@ pub(crate) fn is_up(status: &ClusterStatus, id: NodeId) -> bool {
     nodes.any(|node| node.id == id && node.fault.is_none())
 }
 
-/// A replica that has not reported yet belongs to a new log, and counts as in sync.
+/// A replica that has not reported yet belongs to a new log, and counts as in sync. One that is being
+/// removed stays in sync until it has left.
 pub(crate) fn is_in_sync(status: &ClusterStatus, log: &Log, node: NodeId) -> bool {
     let state = status.logs.get(&log.name);
     let state = state.and_then(|it| it.replicas.get(&node));
     is_up(status, node)
-        && log.voters.contains(&node)
-        && matches!(
-            state,
-            None | Some(ReplicaState::Leader | ReplicaState::Follower)
-        )
+        && state.map_or(log.voters.contains(&node), |it| {
+            matches!(it, ReplicaState::Leader | ReplicaState::Follower)
+        })
 }
 
 /// Whether the log has no leader, and too few usable voters to elect one.

@@ -56,7 +56,7 @@ fn replicas(raw: &mut Raw, topic: &str) -> Vec<Vec<BrokerId>> {
 }
 
 #[track_caller]
-fn create_on(raw: &mut Raw, topic: &str, partitions: &[&[BrokerId]]) {
+pub(super) fn create_on(raw: &mut Raw, topic: &str, partitions: &[&[BrokerId]]) {
     let mut request = create_topic(topic, -1, -1, &[]);
     let assignments = (0..partitions.len()).rev().map(|index| {
         CreatableReplicaAssignment::default()
@@ -124,6 +124,9 @@ fn partitions_are_where_clients_put_them_and_move_with_their_records() {
         reassignments(&mut brokers.connect("n2")),
         [first.clone(), second]
     );
+    eventually("the replica that leaves is still in sync", || {
+        describe(&mut raw, "t")[0].isr_nodes == [b1, b2, b3]
+    });
     assert_eq!(reassign(&mut raw, "t", 1, None), 0);
     assert_eq!(
         reassign(&mut raw, "t", 1, None),
