@@ -8,6 +8,7 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.concurrent.Executors;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.IntConsumer;
 import java.util.stream.IntStream;
 import org.apache.kafka.clients.admin.Admin;
@@ -55,6 +56,7 @@ final class Tools {
                 case "Transact" -> own.transact(Integer.parseInt(words[6]), Double.parseDouble(words[8]));
                 case "CommitGap" -> own.commitGap(words[6], Double.parseDouble(words[8]));
                 case "TransactionGap" -> own.transactionGap(words[6], Double.parseDouble(words[8]));
+                case "SlowestSend" -> own.slowestSend(words[6], Double.parseDouble(words[8]));
                 case "AwaitReplicas" -> own.awaitReplicas();
                 default -> Class.forName("org.apache.kafka.tools." + words[0]).getMethod("main", String[].class)
                         .invoke(null, (Object) Arrays.copyOfRange(words, 1, words.length));
@@ -83,7 +85,7 @@ final class Tools {
     }
 }
 
-/** The tools that load a coordinator. Their clients have the default settings. */
+/** The tools that load a coordinator or kill a server. Their clients have the default settings. */
 record Coordinated(String brokers, String topic) {
     private Admin admin() {
         return Admin.create(Map.of("bootstrap.servers", brokers));
@@ -152,6 +154,32 @@ record Coordinated(String brokers, String topic) {
             int id = admin.describeTransactions(List.of(topic)).description(topic).get().coordinatorId();
             var coordinator = admin.describeCluster().nodes().get().stream().filter(it -> it.id() == id).findAny();
             gap(process(pids, coordinator.orElseThrow()), seconds, number -> commit(producer, number));
+        }
+    }
+
+    /** Sends a record every 5 ms without waiting for answers, for as long before it kills a leader as after. */
+    void slowestSend(String pids, double seconds) throws Exception {
+        var bytes = new ByteArraySerializer();
+        try (var producer = new KafkaProducer<>(Map.<String, Object>of("bootstrap.servers", brokers), bytes, bytes)) {
+            var partitions = producer.partitionsFor(topic);
+            var slowest = new AtomicLong();
+            int count = (int) (200 * seconds);
+            for (int number = 0; number < 2 * count; number++) {
+                if (number == count) {
+                    slowest.set(0);
+                    process(pids, partitions.get(0).leader()).destroyForcibly();
+                }
+                long start = System.nanoTime();
+                producer.send(new ProducerRecord<>(topic, number % partitions.size(), null, new byte[256]), (stored, error) -> {
+                    if (error != null) {
+                        error.printStackTrace();
+                    }
+                    slowest.accumulateAndGet(System.nanoTime() - start, Math::max);
+                });
+                Thread.sleep(5);
+            }
+            producer.flush();
+            System.out.printf(Locale.ROOT, "%d sends, %.1f ms at most%n", count, slowest.get() / 1e6);
         }
     }
 

@@ -21,7 +21,8 @@ class Load(NamedTuple):
     # The title of a second measurement.
     second_title: str = ""
     kind: Literal[
-        "produce", "latency", "follow", "catch-up", "compacted", "transactions", "failover", "takeover", "join"
+        "produce", "latency", "follow", "catch-up", "compacted", "huge",
+        "transactions", "failover", "takeover", "join", "leader",
     ] = "produce"
     # It takes long to set up and runs no further code, so the warm-up and `flush.messages=1` leave it out.
     is_long: bool = False
@@ -45,13 +46,15 @@ LOADS = {
         "produce 256 B, 1,000 partitions", 1000, 256, SMALL, "", "consume 256 B, 1,000 partitions", is_long=True
     ),
     "compacted": Load("consume a compacted topic", 6, 256, "", "batch.size=65536", kind="compacted", is_long=True),
+    "huge": Load("produce 8 MiB, in MiB/s", 1, 256, "--rate 4000", "", "p99 of another topic", "huge"),
+    "leader": Load("slowest send when a leader dies", 6, 256, "", kind="leader", is_long=True),
     "transactions": Load("transactions, 1 producer", 6, 256, "", "", "transactions, 16 producers", "transactions"),
     "failover": Load("longest gap in offset commits", 6, 256, "", "", "longest gap in transactions", "failover", True),
     "takeover": Load("gap in commits, 50 MiB of groups", 100, 256, "", kind="takeover", is_long=True),
     "join": Load("a 101st member joins", 1000, 256, "", "", "longest pause of those that stay", "join", True),
 }
 # These kill servers, and a JVM that starts again is cold. So they run only on request.
-KILLING = ["failover", "takeover"]
+KILLING = ["leader", "failover", "takeover"]
 
 
 @dataclass

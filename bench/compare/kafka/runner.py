@@ -4,6 +4,7 @@ import random
 import sys
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
@@ -23,6 +24,7 @@ KEY_COUNT = 500_000
 LIVE_RATE = 30_000
 COMPACTION_TIMEOUT_S = 180
 TRANSACTIONAL_PRODUCER_COUNT = 16
+HUGE_MIB = 8
 # With offsets for 100 partitions each, they take 50 MiB of a Ringwood coordinator's memory.
 STORED_GROUP_COUNT = 2400
 
@@ -48,6 +50,7 @@ class Runner:
             "produce": self.produce_then_consume, "latency": self.latency, "follow": self.follow,
             "catch-up": self.catch_up, "compacted": self.compacted, "transactions": self.transactions,
             "failover": self.failover, "takeover": self.takeover, "join": self.join,
+            "huge": self.huge, "leader": self.leader,
         }
         samples: list[Sample] = []
         try:
@@ -200,6 +203,28 @@ class Runner:
             for client in self.clients:
                 yield self.measure(client, self.load.title, partial(self.consume, client, topic, count), writes=False)
 
+    def huge(self) -> Iterator[Sample]:
+        """Small appends to another topic run alone, and then beside one producer of huge records."""
+        size, payload = HUGE_MIB << 20, self.home / "huge-record"
+        payload.write_text(random.Random(1).randbytes(size // 2).hex())
+        load = self.load._replace(settings=f"max.request.size={2 * size} buffer.memory={8 * size}")
+
+        def p99(title: str, topic: Topic, seconds: float) -> Sample:
+            value = milliseconds(topic.bench(self.load.flags, seconds)["response"], "p99")
+            return Sample(self.system, "bench", title, value, True, None, None, None)
+
+        def work(topic: Topic) -> tuple[int, float]:
+            count = self.tool_count(self.load.title, 10 * HUGE_MIB) // HUGE_MIB + 1
+            count, rate = results(generators.PRODUCED, self.tools.run(topic.producer(count)))[-1]
+            return count * HUGE_MIB, rate * HUGE_MIB
+
+        with self.topic() as small, self.topic(f"max.message.bytes={2 * size}") as topic, ThreadPoolExecutor() as pool:
+            yield p99(f"{self.load.second_title}, at rest", small, self.seconds)
+            beside = pool.submit(p99, f"{self.load.second_title}, meanwhile", small, self.seconds)
+            topic = replace(topic, load=load, payload_file=payload)
+            yield self.measure("tools", self.load.title, partial(work, topic), writes=True)
+            yield beside.result()
+
     def transactions(self) -> Iterator[Sample]:
         """A transaction has a record in each of two partitions, and counts as one record."""
 
@@ -211,9 +236,16 @@ class Runner:
             for title, count in (self.load.title, 1), (self.load.second_title, TRANSACTIONAL_PRODUCER_COUNT):
                 yield self.measure("tools", title, partial(work, topic, count), writes=True)
 
+    def leader(self) -> Iterator[Sample]:
+        return self.gaps({self.load.title: "SlowestSend"})
+
     def failover(self) -> Iterator[Sample]:
+        return self.gaps({self.load.title: "CommitGap", self.load.second_title: "TransactionGap"})
+
+    def gaps(self, tools_by_title: dict[str, str]) -> Iterator[Sample]:
+        """Each tool kills a server."""
         with self.topic() as topic:
-            for title, name in (self.load.title, "CommitGap"), (self.load.second_title, "TransactionGap"):
+            for title, name in tools_by_title.items():
                 pids = ",".join(str(it.pid) for it in self.cluster.servers.values())
                 try:
                     output = self.tools.run(topic.tool(name, f"--pids {pids} --seconds {self.seconds}"))
