@@ -293,7 +293,7 @@ impl Fleet {
                     }
                 }
                 count += 8;
-                tokio::time::sleep(Duration::from_millis(5)).await;
+                tokio::time::sleep(Duration::from_millis(25)).await;
             }
             count
         };

@@ -372,7 +372,7 @@ fn records_come_back_byte_for_byte_after_everything_was_killed() {
 #[test]
 fn status_follows_nodes_that_are_killed_and_restarted() {
     let dir = tempdir();
-    let dev = Dev::start(dir.path(), &["--processes"]);
+    let dev = Dev::start_sparse(dir.path(), 3, &["--processes"]);
     let healthy = dev.await_status(0);
     assert_eq!(healthy["schema"], "ringwood.status/v1");
     assert_eq!(healthy["nodes"].as_array().unwrap().len(), 3);

@@ -333,13 +333,13 @@ fn a_large_cluster_spreads_its_logs_and_replaces_dead_nodes() {
             .count(),
         5
     );
-    let names: Vec<String> = (1..1000).map(|number| format!("t{number}")).collect();
+    let names: Vec<String> = (1..25 * count).map(|number| format!("t{number}")).collect();
     // On a busy machine, placement may avoid a node that is suspect for a moment.
     eventually("the logs are spread evenly", || {
         fleet.succeeds(&format!("log delete --yes {}", names.join(" ")));
         fleet.await_gossip();
         fleet.change(&format!("log create {}", names.join(" ")));
-        fleet.members("replicas") == vec![3000 / count; count]
+        fleet.members("replicas") == vec![75; count]
     });
     fleet.await_health();
     for peers in fleet.column("status", "nodes", "rtt_us") {

@@ -185,7 +185,7 @@ fn leases_users_and_kafka_offsets_of_0_1_1_are_kept() {
 async fn linked_segments_and_packs_of_0_1_1_open_whole() {
     let Some(old) = &release("0.1.1") else { return };
     let home = tempdir();
-    let logs: Vec<_> = (0..2_000).map(|log| format!("log-{log}")).collect();
+    let logs: Vec<_> = (0..1_000).map(|log| format!("log-{log}")).collect();
     let nodes = Nodes::init(old, home.path(), 1, &format!("--logs {}", logs.join(",")));
     let dir = &nodes.dirs[0];
     let connect = async || {

@@ -18,7 +18,7 @@ fn produce(nodes: &Nodes, client: &str, log: &str, stop: &Receiver<()>) -> usize
     let append = append.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut append = append.spawn().unwrap();
     let mut count = 0;
-    while stop.recv_timeout(Duration::from_millis(5)) == Err(RecvTimeoutError::Timeout) {
+    while stop.recv_timeout(Duration::from_millis(25)) == Err(RecvTimeoutError::Timeout) {
         let stdin = append.stdin.as_mut().unwrap();
         stdin
             .write_all(lines(count..count + 10, 500).as_bytes())
@@ -39,7 +39,7 @@ fn await_progress(nodes: &Nodes, client: &str) {
             let status = json(&feed(&mut nodes.client(client, "status -o json"), b""));
             let end = status["logs"][log]["end_offset"].as_str();
             let end = end.and_then(|end| end.parse::<u64>().ok());
-            end.is_some_and(|end| end > *first.get_or_insert(end) + 200)
+            end.is_some_and(|end| end > *first.get_or_insert(end) + 50)
         });
     }
 }

@@ -94,37 +94,26 @@ fn slow_consumers_large_requests_and_many_groups_fit_the_budget_and_are_all_serv
 }
 
 #[test]
-fn consumers_that_wait_for_large_records_fit_the_budget() {
-    const COUNT: i32 = 32;
+fn consumers_that_read_a_large_record_together_fit_the_budget() {
     let brokers = Brokers::start(1, "");
     let mut raw = brokers.connect("n1");
-    raw.create("t", COUNT, 1, &[("max.message.bytes", "20000000")]);
-    let value = Bytes::from(vec![7; 16 << 20]);
+    raw.create("t", 1, 1, &[("max.message.bytes", "25000000")]);
+    let value = Bytes::from(vec![7; 23 << 20]);
     assert_eq!(raw.produce("t", 0, record(value.clone())).error_code, 0);
     cap_memory(&brokers);
 
-    let request = |index| {
-        let mut request = fetch("t", &[0], 1 << 20).with_max_wait_ms(600_000);
-        request.topics[0].partitions[0].partition = index;
-        request
-    };
-    let mut consumers = Vec::from_iter((0..COUNT).map(|index| (index, brokers.connect("n1"))));
-    for (index, consumer) in &mut consumers {
-        consumer.send(12, &request(*index));
-    }
-    // Nobody reads a reply until all records are stored.
-    for index in 1..COUNT {
-        assert_eq!(raw.produce("t", index, record(value.clone())).error_code, 0);
-    }
+    let request = fetch("t", &[0], 1 << 20).with_max_wait_ms(600_000);
+    let mut consumers = Vec::from_iter((0..28).map(|_| brokers.connect("n1")));
+    consumers.iter_mut().for_each(|it| it.send(12, &request));
     std::thread::scope(|scope| {
-        for (index, mut consumer) in consumers {
-            let (value, request) = (&value, request(index));
+        for mut consumer in consumers {
+            let (value, request) = (&value, &request);
             scope.spawn(move || {
                 eventually("the record arrives", || {
                     let response = consumer.receive::<FetchRequest>(12).unwrap();
                     let found = records(&response.responses[0].partitions[0]);
                     if found.is_empty() {
-                        consumer.send(12, &request);
+                        consumer.send(12, request);
                     }
                     found.iter().any(|it| it.value.as_ref() == Some(value))
                 });

@@ -1,4 +1,4 @@
-//! Kafka Streams, Connect and MirrorMaker 2 against three nodes.
+//! Kafka Streams, Connect and MirrorMaker 2 against a cluster.
 //!
 //! The programs in `tests/kafka/java/programs` check their own results. `KAFKA_FAULTS=1` adds kills and a replacement.
 
@@ -20,7 +20,11 @@ fn run(class: &str, args: &[&str]) {
     let Some(built) = built("programs") else {
         return;
     };
-    let mut brokers = Brokers::start(3, "--kafka-initial-rebalance-delay 0");
+    let has_faults = std::env::var_os("KAFKA_FAULTS").is_some();
+    // Connect's own topics have three replicas.
+    let is_alone = class == "StreamsProgram" && !has_faults;
+    let count = if is_alone { 1 } else { 3 };
+    let mut brokers = Brokers::start(count, "--kafka-initial-rebalance-delay 0");
     let dir = tempdir();
     let (log, built) = (dir.path().join("log"), built.display());
     let flags = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Djava.io.tmpdir=. -Dorg.slf4j.simpleLogger.defaultLogLevel=warn";
@@ -36,7 +40,7 @@ fn run(class: &str, args: &[&str]) {
     let mut java = Served(java.spawn().unwrap());
     for request in BufReader::new(java.0.stdout.take().unwrap()).lines() {
         match request.unwrap().as_str() {
-            "faults" if std::env::var_os("KAFKA_FAULTS").is_some() => inject_faults(&mut brokers),
+            "faults" if has_faults => inject_faults(&mut brokers),
             "faults" => {}
             "restart" => brokers.restart_all(),
             other => panic!("{class} printed {other}"),
