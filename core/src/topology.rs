@@ -213,6 +213,21 @@ pub struct RestorePoint {
     pub epoch: i32,
     /// The log's end in the backup, or on the forced replica.
     pub offset: u64,
+    /// The term in which a forced log continued. A restored log counts its terms anew, and has 0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub term: u64,
+}
+
+impl RestorePoint {
+    #[must_use]
+    pub fn new(epoch: i32, offset: u64) -> Self {
+        let term = 0;
+        Self {
+            epoch,
+            offset,
+            term,
+        }
+    }
 }
 
 /// Whether and when a log is compacted. `None` stands for the default.

@@ -11,8 +11,12 @@ use crate::topology::{CATALOG, Log, RestorePoint};
 
 const ORIGIN: u64 = 1_577_836_800;
 
-fn epoch_at(time: UnixSeconds) -> i32 {
-    i32::try_from(time.0.saturating_sub(ORIGIN)).unwrap_or(0)
+impl RestorePoint {
+    /// The epoch of a restore or recovery at this time.
+    #[must_use]
+    pub fn epoch_at(time: UnixSeconds) -> i32 {
+        i32::try_from(time.0.saturating_sub(ORIGIN)).unwrap_or(0)
+    }
 }
 
 impl Catalog {
@@ -21,14 +25,14 @@ impl Catalog {
     pub(super) fn restores_of_new_log(&self) -> Vec<RestorePoint> {
         let latest = self.topology.logs.get(&CATALOG);
         let latest = latest.and_then(|it| it.restores.last());
-        Vec::from_iter(latest.map(|it| RestorePoint { offset: 0, ..*it }))
+        Vec::from_iter(latest.map(|it| RestorePoint::new(it.epoch, 0)))
     }
 
     /// An epoch above all that this cluster has had.
     pub(super) fn next_epoch(&self, time: UnixSeconds) -> i32 {
         let logs = self.topology.logs.values();
         let last = logs.filter_map(|it| Some(it.restores.last()?.epoch)).max();
-        epoch_at(time).max(last.unwrap_or(0).saturating_add(1))
+        RestorePoint::epoch_at(time).max(last.unwrap_or(0).saturating_add(1))
     }
 
     /// Each node computes a restored catalog by itself, so the time of the restore has to come from the
@@ -39,7 +43,7 @@ impl Catalog {
         }
         for log in self.topology.logs.values_mut() {
             if let Some(point) = Arc::make_mut(log).restores.last_mut() {
-                point.epoch = point.epoch.max(epoch_at(time));
+                point.epoch = point.epoch.max(RestorePoint::epoch_at(time));
             }
         }
         self.topology.revision += 1;
@@ -49,7 +53,7 @@ impl Catalog {
     pub(super) fn start_epoch(&mut self, group: GroupId, epoch: i32) {
         if self.topology.has_leader_epochs() {
             let log = self.topology.logs.get_mut(&group).expect("the log exists");
-            (Arc::make_mut(log).restores).push(RestorePoint { epoch, offset: 0 });
+            (Arc::make_mut(log).restores).push(RestorePoint::new(epoch, 0));
         }
     }
 }
@@ -60,7 +64,7 @@ impl Log {
         if std::mem::take(&mut self.is_forced)
             && let Some(point) = self.restores.last_mut()
         {
-            point.offset = self.settled.offset;
+            (point.offset, point.term) = (self.settled.offset, self.settled.term.0);
         }
     }
 }

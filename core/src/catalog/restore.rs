@@ -51,7 +51,7 @@ impl Catalog {
                 let old = &self.topology.logs[&group];
                 let mut restores = old.restores.clone();
                 let offset = ends.get(&group).copied().unwrap_or(0);
-                restores.push(RestorePoint { epoch, offset });
+                restores.push(RestorePoint::new(epoch, offset));
                 let log = Log {
                     name: old.name.clone(),
                     retention: old.retention,

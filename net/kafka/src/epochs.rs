@@ -1,7 +1,7 @@
 //! Leader epochs (KIP-320). Readers see only committed records, so an election takes none away from them.
 //! A restore or a recovery does, and so only those change the epoch in batches and offsets.
 //!
-//! A partition's leader epoch is that epoch plus its elections. A consumer that finds a new one asks where
+//! A partition's leader epoch is that epoch plus its elections since. A consumer that finds a new one asks where
 //! the epoch of its last record ended, and goes back there.
 
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_response::{
     EpochEndOffset, OffsetForLeaderTopicResult,
 };
 use ringwood_core::raft::FORGOTTEN_TERM_COUNT;
-use ringwood_core::topology::{Log, RestorePoint, Topology};
+use ringwood_core::topology::{CATALOG, Log, RestorePoint, Topology};
 use ringwood_net::security::Right;
 
 use crate::Broker;
@@ -21,8 +21,8 @@ use crate::partition::Partition;
 use crate::wire::request::ByPartition;
 use crate::wire::{Code, code, code_of, text};
 
-/// A forced replica skips far more terms than the others can have used. Epochs skip only this many, so
-/// that they stay below that of a later restore.
+/// A replica that has lost its votes skips far more terms than the others can have used. Epochs skip only
+/// this many, so that they stay below that of a later restore.
 const FORGOTTEN_EPOCH_COUNT: u64 = 256;
 
 /// The epoch in batches and offsets.
@@ -32,9 +32,11 @@ pub(crate) fn of_records(restores: &[RestorePoint]) -> i32 {
 
 /// The leader epoch in this term. `None` until the catalog knows the epoch and offset of a restore or recovery.
 pub(crate) fn leader_epoch(topology: &Topology, log: &Log, term: u64) -> Option<i32> {
-    let (skips, rest) = (term / FORGOTTEN_TERM_COUNT, term % FORGOTTEN_TERM_COUNT);
+    let count =
+        |term| term / FORGOTTEN_TERM_COUNT * FORGOTTEN_EPOCH_COUNT + term % FORGOTTEN_TERM_COUNT;
+    let first_term = log.restores.last().map_or(0, |it| it.term).max(1);
     let elections = match topology.has_leader_epochs() {
-        true => (skips * FORGOTTEN_EPOCH_COUNT + rest).saturating_sub(1),
+        true => count(term).saturating_sub(count(first_term)),
         false => 0,
     };
     let is_open = topology.awaits_epoch() || log.is_forced && !log.restores.is_empty();
@@ -57,6 +59,12 @@ fn end_of(restores: &[RestorePoint], current: i32, epoch: i32) -> Option<(i32, u
 }
 
 impl Broker {
+    /// The epoch of the cluster's last restore or recovery.
+    pub(crate) fn restore_epoch(&self) -> i32 {
+        let topology = self.topology();
+        (topology.logs.get(&CATALOG)).map_or(0, |it| of_records(&it.restores))
+    }
+
     pub(crate) fn restores(&self, log: &str) -> Vec<RestorePoint> {
         let (topology, group) = (self.topology(), self.client.log_id(log));
         let log = group.and_then(|it| topology.logs.get(&it));
@@ -131,7 +139,7 @@ mod tests {
     use super::*;
 
     fn points<const N: usize>(points: [(i32, u64); N]) -> [RestorePoint; N] {
-        points.map(|(epoch, offset)| RestorePoint { epoch, offset })
+        points.map(|(epoch, offset)| RestorePoint::new(epoch, offset))
     }
 
     #[test]

@@ -50,6 +50,8 @@ pub(crate) struct Producer {
     owner: Owner,
     /// That request names a transactional id that the user may use.
     may_transact: bool,
+    /// Each of its transactions has its own epoch, and starts at sequence 0 (KIP-890).
+    renews_epochs: bool,
     /// Whether its partitions could be added to its transaction, if that was needed.
     added: Result<(), Code>,
     /// That request's version has the codec.
@@ -208,6 +210,7 @@ impl Producer {
             memory: Arc::clone(memory),
             owner: Owner::Anonymous,
             may_transact: false,
+            renews_epochs: false,
             added: Ok(()),
             allows_zstd: false,
             follows_leaders: false,
@@ -223,6 +226,7 @@ impl Producer {
         added: Result<(), Code>,
     ) -> Submitted {
         self.added = added;
+        self.renews_epochs = request.adds_partitions && broker.topology().level >= Level::V3;
         self.owner.clone_from(&user.owner);
         self.allows_zstd = request.allows_zstd;
         self.follows_leaders = request.follows_leaders;
@@ -328,7 +332,10 @@ impl Producer {
             append = append.sequenced(producer.id, producer.epoch, position.sequence);
             // A producer that the log does not know may start at any sequence, as in Kafka. Only
             // its oldest batch may, or a later one could overtake it.
-            if position.is_oldest && position.sequence > 0 {
+            if position.is_oldest
+                && position.sequence > 0
+                && !(is_transactional && self.renews_epochs)
+            {
                 append = append.start_anywhere();
             }
             if is_transactional {

@@ -254,7 +254,7 @@ impl Broker {
                 "{} cannot grow{}: {what} use {} of {} MiB of memory; {fix}",
                 refusal.subject,
                 user.unwrap_or_default(),
-                usage.total() >> 20,
+                usage.total().div_ceil(1 << 20),
                 usage.limit >> 20,
             ));
         }

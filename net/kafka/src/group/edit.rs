@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ringwood_core::id::NodeId;
+use ringwood_core::topology::RestorePoint;
 use ringwood_net::client::admin::LogOptions;
 use ringwood_net::client::lease::LeaseError;
 use ringwood_net::client::{AppendError, Batch, CatalogError, Client, FetchError};
@@ -115,7 +116,8 @@ impl Broker {
         let mut is_changed = false;
         let change = self.coordinator.with(|groups| {
             groups.backlog.add_cut();
-            apply(&self.client, groups, name, edit).inspect(|()| is_changed = true)
+            apply(&self.client, groups, name, edit, self.restore_epoch())
+                .inspect(|()| is_changed = true)
         });
         match change.await {
             Err(_) if is_changed => Err(Code::RequestTimedOut),
@@ -195,7 +197,9 @@ async fn write(client: &Client, token: u64, name: &str, edit: &Edit) -> Result<(
             error => EditError::Append(error),
         })?;
     let mut groups = store::load(client).await.map_err(EditError::Read)?;
-    apply(client, &mut groups, name, edit)?;
+    // A client does not know the cluster's epoch. This one is below that of any later recovery.
+    let restore_epoch = RestorePoint::epoch_at(ringwood_net::clock::date());
+    apply(client, &mut groups, name, edit, restore_epoch)?;
     let mut records = Vec::new();
     while !groups.backlog.is_empty() {
         records.extend(groups.backlog.take_batch(&groups.by_name));
@@ -211,7 +215,13 @@ async fn write(client: &Client, token: u64, name: &str, edit: &Edit) -> Result<(
 }
 
 /// Applies the rules of the coordinator, and queues the records.
-fn apply(client: &Client, groups: &mut Groups, name: &str, edit: &Edit) -> Result<(), Code> {
+fn apply(
+    client: &Client,
+    groups: &mut Groups,
+    name: &str,
+    edit: &Edit,
+    restore_epoch: i32,
+) -> Result<(), Code> {
     let group = groups.by_name.get(name);
     if group.is_some_and(|it| it.membership.has_members()) {
         return Err(Code::NonEmptyGroup);
@@ -238,6 +248,7 @@ fn apply(client: &Client, groups: &mut Groups, name: &str, edit: &Edit) -> Resul
                     leader_epoch: None,
                     order: 0,
                     time: 0,
+                    restore_epoch,
                 };
                 commits.insert(partition, committed);
             }

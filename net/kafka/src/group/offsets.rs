@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ringwood_core::id::GroupId;
+use ringwood_core::topology::RestorePoint;
 use serde::{Deserialize, Serialize};
 
 /// The memory of an offset, without its topic's name and its metadata.
@@ -32,6 +33,9 @@ pub(super) struct Committed {
     /// release 0.1.2.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(super) time: i64,
+    /// The epoch of the cluster's last restore or recovery when it was sent.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) restore_epoch: i32,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -48,6 +52,14 @@ impl Committed {
     /// Whether this offset of a transaction was sent after `other`. An unknown order counts as later.
     pub(super) fn follows(&self, other: &Self) -> bool {
         self.order == 0 || self.order > other.order
+    }
+
+    /// Where a later restore or recovery has cut the log, if that is below the offset. The records from there
+    /// on are not those that the group has read.
+    pub(super) fn cut(&self, restores: &[RestorePoint]) -> Option<i64> {
+        let later = restores.iter().filter(|it| it.epoch > self.restore_epoch);
+        let lowest = later.map(|it| it.offset.cast_signed()).min();
+        lowest.filter(|it| *it < self.offset)
     }
 
     /// The offset, if it is valid and applies to this log.

@@ -39,6 +39,7 @@ const TOMBSTONE: Committed = Committed {
     leader_epoch: None,
     order: 0,
     time: 0,
+    restore_epoch: 0,
 };
 
 #[derive(Serialize, Deserialize)]

@@ -233,6 +233,9 @@ fn a_consumer_goes_back_after_a_recovery(mut racks: Racks) {
     racks.brokers.serve_args.clear();
     racks.brokers.serve("n2");
     assert_eq!([(); 2].map(|()| next_line(&mut lines)), ["12 c", "13 d"]);
+    // A restore takes its epoch from the clock, and clients would ignore a lower one.
+    let since_2020 = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() - 1_577_836_800;
+    assert!(racks.epoch("n2") < since_2020 as i32 + 10);
 }
 
 #[test]

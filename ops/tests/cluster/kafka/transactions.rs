@@ -2,6 +2,7 @@
 
 mod backup;
 mod epochs;
+mod recovery;
 
 use std::collections::BTreeMap;
 

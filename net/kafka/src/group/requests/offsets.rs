@@ -59,6 +59,7 @@ impl Broker {
             leader_epoch: commit.leader_epoch,
             order: 0,
             time: 0,
+            restore_epoch: self.restore_epoch(),
         })
     }
 
@@ -211,6 +212,7 @@ impl Broker {
         selection: &Selection,
         is_unstable: impl Fn(&Partition) -> bool,
     ) -> Vec<OffsetFetchResponseTopics> {
+        let topology = self.topology();
         let read = |topic: &str, index| {
             let partition = Partition::new(topic, index);
             let stored = offsets.all().get(&partition);
@@ -218,10 +220,22 @@ impl Broker {
                 (Ok(_), _) if is_unstable(&partition) => {
                     no_offset(index).with_error_code(Code::UnstableOffsetCommit.code())
                 }
-                (Ok(log), Some(it)) if it.log == log => no_offset(index)
-                    .with_committed_offset(it.offset)
-                    .with_committed_leader_epoch(it.leader_epoch.unwrap_or(-1))
-                    .with_metadata(Some(text(&it.metadata))),
+                (Ok(log), Some(it)) if it.log == log => {
+                    let log = topology.logs.get(&log);
+                    let (offset, epoch) = match log.and_then(|log| it.cut(&log.restores)) {
+                        // The recovered replica has not yet reported where it continues.
+                        Some(_) if log.is_some_and(|it| it.is_forced) => {
+                            let code = Code::UnstableOffsetCommit.code();
+                            return no_offset(index).with_error_code(code);
+                        }
+                        Some(cut) => (cut, None),
+                        None => (it.offset, it.leader_epoch),
+                    };
+                    no_offset(index)
+                        .with_committed_offset(offset)
+                        .with_committed_leader_epoch(epoch.unwrap_or(-1))
+                        .with_metadata(Some(text(&it.metadata)))
+                }
                 (Err(code @ Code::TopicAuthorizationFailed), _) => {
                     no_offset(index).with_error_code(code.code())
                 }

@@ -95,6 +95,7 @@ fn committed(offset: i64, metadata_size: usize) -> Committed {
         leader_epoch: Some(3),
         order: 0,
         time: 0,
+        restore_epoch: 0,
     }
 }
 

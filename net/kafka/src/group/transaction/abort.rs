@@ -1,6 +1,6 @@
-//! WriteTxnMarkers, with which an operator aborts a transaction.
+//! Aborts transactions for an operator, and those that a recovery has left without an end.
 //!
-//! The request names one partition, and goes to that partition's leader. If only that partition
+//! WriteTxnMarkers names one partition, and goes to that partition's leader. If only that partition
 //! aborted, the producer could still commit the others. So the listener passes the request to the
 //! coordinator, as the holder of a lease, and the coordinator aborts the whole transaction.
 
@@ -11,12 +11,14 @@ use kafka_protocol::messages::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
 };
 use ringwood_core::id::GroupId;
+use ringwood_core::topology::era_of;
 use ringwood_net::client::OpenTransaction;
 use tokio::time::{sleep, timeout};
 
 use super::now;
 use crate::access::User;
 use crate::group::table::Groups;
+use crate::names::partition_of;
 use crate::wire::transaction::{Marker, Producer};
 use crate::wire::{Code, code, text};
 use crate::{Broker, RETRY_PAUSE};
@@ -24,6 +26,9 @@ use crate::{Broker, RETRY_PAUSE};
 const ABORT_LEASE: &str = "kafka/abort";
 /// Long enough for a new coordinator to take over.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Keeps the search for transactions without an end away from a takeover, and limits its attempts.
+const ORPHAN_PAUSE: Duration = Duration::from_secs(1);
 
 /// The log, the producer, and the transaction's first offset. The lease's holder is its JSON.
 type Abort = (GroupId, Producer, u64);
@@ -89,6 +94,51 @@ impl Broker {
 
     /// Runs for as long as this listener coordinates. A request that fails is repeated by its client.
     pub(in crate::group) async fn serve_aborts(&self) {
+        tokio::join!(self.serve_operators(), self.abort_orphans());
+    }
+
+    /// A recovery can take a transaction's marker from a partition, or the transaction from the coordinator.
+    /// Its records may be incomplete too, so it is aborted there.
+    async fn abort_orphans(&self) {
+        let topology = self.topology();
+        if era_of(topology.revision) == 0 {
+            return;
+        }
+        let partitions = topology.logs.iter();
+        let mut unchecked =
+            Vec::from_iter(partitions.filter(|it| partition_of(&it.1.name).is_some()));
+        while !unchecked.is_empty() {
+            sleep(ORPHAN_PAUSE).await;
+            for (id, log) in std::mem::take(&mut unchecked) {
+                let checked =
+                    self.unless_leaderless(&log.name, self.abort_orphans_in(*id, &log.name));
+                if checked.await.flatten().is_none() && self.topology().logs.contains_key(id) {
+                    unchecked.push((id, log));
+                }
+            }
+        }
+    }
+
+    /// A partition is stored with its transaction before it is opened, so one that is not stored has ended
+    /// meanwhile, or never will.
+    async fn abort_orphans_in(&self, log: GroupId, name: &str) -> Option<()> {
+        for open in self.client.ends(log).await.ok()?.open.unwrap_or_default() {
+            let (id, epoch) = (open.producer.cast_signed(), open.epoch as i16);
+            let find = |it: &Groups| it.transactions.find(log, Producer { id, epoch });
+            if self.coordinator.peek(find).await.ok()?.is_none()
+                && self.client.ends(log).await.ok()?.open?.contains(&open)
+            {
+                self.client.abort_transaction(log, open).await.ok()?;
+                self.log(format_args!(
+                    "{name}: aborted the transaction at offset {}, whose end was lost in a recovery",
+                    open.first_offset
+                ));
+            }
+        }
+        Some(())
+    }
+
+    async fn serve_operators(&self) {
         let mut requests = self.client.observe(ABORT_LEASE);
         loop {
             match requests.next().await {

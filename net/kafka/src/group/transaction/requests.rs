@@ -261,7 +261,14 @@ impl Broker {
             None => (it.end_transaction(sender, user.connection, commits, now()))
                 .and(Ok(Producer::NONE)),
         };
-        let next = self.coordinator.transact(&sender.id, end).await?;
+        let next = self.coordinator.transact(&sender.id, end).await;
+        if renews && commits && next == Err(Code::InvalidTxnState) {
+            let transactions = &mut self.coordinator.groups.borrow_mut().transactions;
+            if transactions.defers_commit(sender.producer) {
+                return Err(Code::ConcurrentTransactions);
+            }
+        }
+        let next = next?;
         // The outcome is final. Waiting lets the producer read what it has committed, and its next
         // transaction would have to wait as long.
         let ended = |it: &mut Groups| it.transactions.check_ended(&sender.id);

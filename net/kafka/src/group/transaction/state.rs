@@ -268,8 +268,9 @@ impl Transaction {
             return Ok(producer);
         }
         if is_own && self.is_fenced && self.origin == renewal.origin {
+            // Kafka 4.4 answers `INVALID_TXN_STATE`, which ends a Kafka Streams thread (KAFKA-20785).
             if commits {
-                return Err(Code::InvalidTxnState);
+                return Err(Code::ProducerFenced);
             }
             // It now knows that its transaction was aborted.
             self.is_fenced = false;

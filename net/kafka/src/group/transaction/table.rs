@@ -33,6 +33,8 @@ pub(super) const IDLE_LIFETIME: Millis = 7 * 24 * HOUR;
 pub(super) const IDLE_LIFETIME_MIN: Millis = HOUR;
 /// The ids that one sweep visits.
 const SWEEP_COUNT: usize = 8192;
+/// The producers whose deferred commit is remembered.
+const DEFERRED_COUNT_MAX: usize = 1024;
 /// Leaves room for the fields that a decision adds.
 const GROWN_RECORD_SIZE_MAX: usize = RECORD_SIZE_MAX - 1024;
 /// What [`Groups::update`] fails with if a transaction cannot grow.
@@ -57,9 +59,13 @@ pub(in crate::group) struct Transactions {
     storing: VecDeque<(u64, String)>,
     /// The logs of all unfinished transactions.
     log_count: usize,
+    /// Their memory.
+    unfinished_size: usize,
     ticket_count: u64,
     /// The steps that are ready to be sent.
     pub(super) steps: Vec<Step>,
+    /// See [`Self::defers_commit`].
+    deferred: VecDeque<Producer>,
     /// The last id that the sweep has visited.
     swept: Option<String>,
 }
@@ -163,6 +169,19 @@ impl Transactions {
         Ok(())
     }
 
+    /// Whether a producer has to repeat a commit for which it has no transaction; it does once.
+    ///
+    /// The Java client looks for unsent batches before it takes its lock, so a commit can overtake all batches
+    /// of its transaction. It sends them before it repeats the commit.
+    pub(super) fn defers_commit(&mut self, producer: Producer) -> bool {
+        let is_new = !self.deferred.contains(&producer);
+        if is_new {
+            self.deferred.truncate(DEFERRED_COUNT_MAX - 1);
+            self.deferred.push_front(producer);
+        }
+        is_new
+    }
+
     /// Waits while a decided transaction is open in some log.
     pub(super) fn check_ended(&self, id: &str) -> Result<(), Code> {
         match self.unfinished.get(id).is_some_and(Transaction::is_ending) {
@@ -183,6 +202,7 @@ impl Groups {
         if let Some(old) = &old {
             table.usage.adjust(&old.owner, old.size(id), 0);
             table.log_count -= old.logs.len();
+            table.unfinished_size -= old.step().map_or(0, |_| old.size(id));
         }
         match new.as_ref().filter(|it| it.step().is_some()) {
             None => drop(table.active.remove(id)),
@@ -197,6 +217,7 @@ impl Groups {
         if let Some(new) = new {
             table.usage.adjust(&new.owner, 0, new.size(id));
             table.log_count += new.logs.len();
+            table.unfinished_size += new.step().map_or(0, |_| new.size(id));
             table.origins.insert(new.origin);
             table.put(id, new);
         }
@@ -209,7 +230,9 @@ impl Groups {
         let old = table.get(id).map(|it| (it.size(id), it.logs.len()));
         let (old_size, old_log_count) = old.unwrap_or_default();
         let growth = new.size(id).saturating_sub(old_size);
-        if growth > 0 && !table.usage.allows(&new.owner, 0, growth, old.is_none()) {
+        // Transactions keep the eighth that new ids leave them, also after the limit has been lowered.
+        let is_reserved = old.is_some() && table.unfinished_size + growth <= table.usage.limit / 8;
+        if growth > 0 && !is_reserved && !table.usage.allows(&new.owner, 0, growth, old.is_none()) {
             let (subject, owner) = (format!("transactional id {id:?}"), new.owner);
             self.transactions.refusal = Some(Refusal { subject, owner });
             return Err(NO_ROOM);

@@ -7,24 +7,28 @@ use super::*;
 impl Producer {
     /// Writes to every partition in one request, to the listener of `node`.
     fn write(&self, brokers: &Brokers, node: &str, value: &'static str) -> Result<(), Code> {
+        let (mut raw, mut code) = (brokers.connect(node), None);
+        eventually("the batches get a final answer", || {
+            code = self.try_write(&mut raw, 0, value);
+            !code.is_some_and(|it| it.is_retriable())
+        });
+        code.map_or(Ok(()), Err)
+    }
+
+    fn try_write(&self, raw: &mut Raw, sequence: i32, value: &'static str) -> Option<Code> {
         let record = Record {
             transactional: true,
             producer_id: self.producer,
             producer_epoch: self.epoch,
-            sequence: 0,
+            sequence,
             ..record(value)
         };
         let mut request = produce("t", 0, record).with_transactional_id(Some(text(self.id)));
         let partitions = &mut request.topic_data[0].partition_data;
         *partitions = Vec::from(PARTITIONS.map(|it| partitions[0].clone().with_index(it)));
-        let (mut raw, mut code) = (brokers.connect(node), None);
-        eventually("the batches get a final answer", || {
-            let response = raw.call(12, &request).responses.remove(0);
-            let codes = response.partition_responses.iter().map(|it| it.error_code);
-            code = codes.filter_map(Code::try_from_code).next();
-            !code.is_some_and(|it| it.is_retriable())
-        });
-        code.map_or(Ok(()), Err)
+        let response = raw.call(12, &request).responses.remove(0);
+        let mut partitions = response.partition_responses.iter();
+        partitions.find_map(|it| Code::try_from_code(it.error_code))
     }
 
     /// Returns the producer of the next transaction.
@@ -47,6 +51,15 @@ fn late_requests_do_not_join_the_next_transaction_at_any_listener_or_after_a_tak
     let first = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
     // The producer gives up before any of its requests has arrived.
     let second = first.renew(&brokers, false).unwrap();
+    // A commit overtakes all batches, and a second batch the first.
+    let mut raw = brokers.connect(&second.coordinator);
+    let early = raw.call(5, &second.end_request(true)).error_code;
+    assert_eq!(early, Code::ConcurrentTransactions.code());
+    assert_eq!(
+        second.renew(&brokers, true).err(),
+        Some(Code::InvalidTxnState)
+    );
+    assert!(second.try_write(&mut raw, 1, "early").is_some());
     for node in ["n1", "n2", "n3"] {
         second.write(&brokers, node, "second").unwrap();
         let late = first.write(&brokers, node, "late");

@@ -61,6 +61,7 @@ fn commits(offset: i64) -> BTreeMap<Partition, Committed> {
         leader_epoch: None,
         order: 0,
         time: 0,
+        restore_epoch: 0,
     };
     [(input(), committed)].into()
 }

@@ -168,7 +168,7 @@ fn an_abort_lets_a_producer_go_on_after_a_timeout_but_not_after_a_replacement_or
     let mut rig = Rig::new();
     let slow = rig.begin("a");
     rig.pass(Millis::from(TIMEOUT));
-    assert_eq!(rig.renew(&slow, true).err(), Some(Code::InvalidTxnState));
+    assert_eq!(rig.renew(&slow, true).err(), Some(Code::ProducerFenced));
     let next = rig.renew(&slow, false).unwrap();
     assert_eq!(rig.add(&slow, 1), Err(Code::ProducerFenced));
     rig.add(&next, 1).unwrap();
@@ -318,6 +318,7 @@ fn idle_ids_expire_and_do_so_sooner_when_memory_is_short() {
     assert!(rig.init("apart", None).is_ok());
     (rig.groups.transactions.usage).adjust(&None, 0, GROUP_STATE_MAX);
     assert_eq!(rig.init("new", None).err(), Some(Code::PolicyViolation));
+    rig.groups.transactions.usage.limit = 0;
     assert_eq!(rig.add(&open, 3), Err(Code::PolicyViolation));
     // An end needs no memory.
     assert_eq!(rig.end(&open, true), Ok(()));
@@ -355,6 +356,18 @@ fn a_new_id_for_each_transaction_displaces_neither_a_reused_id_nor_a_group() {
     }
     assert!(rig.groups.transactions.count() < 5000 && rig.groups.size() == 0);
     assert_eq!(rig.add(&steady, 1), Ok(()));
+}
+
+#[test]
+fn existing_ids_go_on_after_their_memory_is_lowered() {
+    let mut rig = Rig::new();
+    let steady = rig.begin("steady");
+    rig.end(&steady, true).unwrap();
+    let usage = &mut rig.groups.transactions.usage;
+    usage.adjust(&None, 0, 2 << 20);
+    usage.limit = 1 << 20;
+    assert_eq!(rig.init("new", None).err(), Some(Code::PolicyViolation));
+    assert_eq!(rig.add(&steady, 1).and(rig.end(&steady, true)), Ok(()));
 }
 
 #[test]
