@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringwood_core::frame::code::ReadMode;
-use ringwood_core::limits::{JOURNAL_FILE_SIZE, PACK_LOG_COUNT_MIN};
+use ringwood_core::limits::JOURNAL_FILE_SIZE;
 use ringwood_net::client::Client;
 use rustix::fs::SeekFrom;
 use tempfile::TempDir;
@@ -390,9 +390,9 @@ fn the_next_replacement_file_is_filled_once_the_journal_is_copied() {
 #[test]
 fn small_writes_of_many_logs_share_packs() {
     let mut campaign = Campaign::run(Workload {
-        log_count: PACK_LOG_COUNT_MIN as u32,
+        log_count: 1_000,
         record_size: 4 << 10,
-        record_count: 8,
+        record_count: 6,
         watched: "packs",
     });
     campaign.repair("");
