@@ -213,7 +213,7 @@ pub struct RestorePoint {
     pub epoch: i32,
     /// The log's end in the backup, or on the forced replica.
     pub offset: u64,
-    /// The term in which a forced log continued. A restored log counts its terms anew, and has 0.
+    /// The first Raft term after a recovery. It is 0 after a restore.
     #[serde(default, skip_serializing_if = "is_default")]
     pub term: u64,
 }
