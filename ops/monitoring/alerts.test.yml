@@ -177,3 +177,116 @@ tests:
             exp_annotations:
               summary: "The ca certificate of bad expires soon."
               description: "'ringwood status' shows when. Replace its files; the node reloads them."
+  - interval: 4m
+    input_series:
+      - { series: 'ringwood_last_backup_time_seconds{job="never"}', values: 0+0x410 }
+      - { series: 'ringwood_last_backup_time_seconds{job="recent"}', values: 9000+0x410 }
+      - { series: 'ringwood_last_backup_time_seconds{job="ringwood"}', values: 60+0x410 }
+    alert_rule_test:
+      - eval_time: 27h
+        alertname: RingwoodBackupOverdue
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood }
+            exp_annotations:
+              summary: "The last backup is over 26 hours old."
+              description: "Check the job that runs 'ringwood backup create'."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_compaction_failing_logs{job="ringwood",instance="good"}', values: 0+0x17 1 1 1 }
+      - { series: 'ringwood_compaction_failing_logs{job="ringwood",instance="bad"}', values: 1+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodCompactionFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "bad cannot compact some logs."
+              description: "They keep growing. The server log names them, and the cause."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_kafka_oldest_transaction_age_seconds{job="short"}', values: 50+0x20 }
+      - { series: 'ringwood_kafka_oldest_transaction_age_seconds{job="ringwood",instance="bad"}', values: 0+60x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodTransactionOpenTooLong
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood }
+            exp_annotations:
+              summary: "A transaction has been open for over 10 minutes."
+              description: "It holds back committed reads. Kafka's transactions tool lists and aborts it."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_kafka_request_errors_total{job="ringwood",instance="good",api="JoinGroup",error="MemberIdRequired"}', values: 0+9x20 }
+      - { series: 'ringwood_kafka_request_errors_total{job="ringwood",instance="bad",api="Produce",error="KafkaStorageError"}', values: 0+9x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodKafkaRequestsFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad, api: Produce, error: KafkaStorageError }
+            exp_annotations:
+              summary: "Produce requests on bad keep failing with KafkaStorageError."
+              description: "Run 'ringwood status', and read the server log."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_kafka_memory_bytes{job="ringwood",instance="good",for="records"}', values: 50+0x20 }
+      - { series: 'ringwood_kafka_memory_bytes{job="ringwood",instance="bad",for="records"}', values: 95+0x20 }
+      - { series: 'ringwood_kafka_memory_limit_bytes{job="ringwood",instance="good",for="records"}', values: 100+0x20 }
+      - { series: 'ringwood_kafka_memory_limit_bytes{job="ringwood",instance="bad",for="records"}', values: 100+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodKafkaMemoryShort
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad, for: records }
+            exp_annotations:
+              summary: "The Kafka listener of bad is short of memory for records."
+              description: "Requests wait. Look for slow clients, set quotas or add nodes."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_kafka_coordinator_memory_bytes{job="ringwood",instance="good",for="groups"}', values: 0+0x20 }
+      - { series: 'ringwood_kafka_coordinator_memory_bytes{job="ringwood",instance="bad",for="groups"}', values: 95+0x20 }
+      - { series: 'ringwood_kafka_coordinator_memory_limit_bytes{job="ringwood",instance="good",for="groups"}', values: 0+0x20 }
+      - { series: 'ringwood_kafka_coordinator_memory_limit_bytes{job="ringwood",instance="bad",for="groups"}', values: 100+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodKafkaCoordinatorMemoryShort
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad, for: groups }
+            exp_annotations:
+              summary: "The coordinator is short of memory for groups."
+              description: "It refuses new ones at the limit. Raise --kafka-group-memory or --kafka-transaction-memory."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_kafka_refused_connections_total{job="ringwood",instance="good"}', values: 3+0x20 }
+      - { series: 'ringwood_kafka_refused_connections_total{job="ringwood",instance="bad"}', values: 0+1x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodKafkaConnectionsRefused
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "bad has too many Kafka connections."
+              description: "Look for a program that leaks clients, or add nodes."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_kafka_failed_logins_total{job="ringwood",instance="good",method="scram"}', values: 0+1x20 }
+      - { series: 'ringwood_kafka_failed_logins_total{job="ringwood",instance="bad",method="scram"}', values: 0+60x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodKafkaLoginsFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad, method: scram }
+            exp_annotations:
+              summary: "Logins with scram keep failing on bad."
+              description: "The server log shows where they come from."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_kafka_oauth_key_failures_total{job="ringwood",instance="good"}', values: 0 1+0x19 }
+      - { series: 'ringwood_kafka_oauth_key_failures_total{job="ringwood",instance="bad"}', values: 0+1x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodOAuthKeysUnreadable
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "bad cannot read the OAuth provider's keys."
+              description: "Logins fail once the provider rotates them. 'ringwood serve --check' shows the cause."

@@ -100,3 +100,66 @@ groups:
         annotations:
           summary: "The {{ $labels.kind }} certificate of {{ $labels.instance }} expires soon."
           description: "'ringwood status' shows when. Replace its files; the node reloads them."
+      - alert: RingwoodBackupOverdue
+        expr: time() - max by (job) (ringwood_last_backup_time_seconds > 0) > 26 * 3600
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last backup is over 26 hours old."
+          description: "Check the job that runs 'ringwood backup create'."
+      - alert: RingwoodCompactionFailing
+        expr: ringwood_compaction_failing_logs > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot compact some logs."
+          description: "They keep growing. The server log names them, and the cause."
+      - alert: RingwoodTransactionOpenTooLong
+        expr: max by (job) (ringwood_kafka_oldest_transaction_age_seconds) > 600
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A transaction has been open for over 10 minutes."
+          description: "It holds back committed reads. Kafka's transactions tool lists and aborts it."
+      - alert: RingwoodKafkaRequestsFailing
+        expr: rate(ringwood_kafka_request_errors_total{error=~"KafkaStorageError|RequestTimedOut|NotEnoughReplicas.*|CoordinatorNotAvailable|UnknownServerError"}[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.api }} requests on {{ $labels.instance }} keep failing with {{ $labels.error }}."
+          description: "Run 'ringwood status', and read the server log."
+      - alert: RingwoodKafkaMemoryShort
+        expr: avg_over_time(ringwood_kafka_memory_bytes[5m]) / ringwood_kafka_memory_limit_bytes > 0.9
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The Kafka listener of {{ $labels.instance }} is short of memory for {{ $labels.for }}."
+          description: "Requests wait. Look for slow clients, set quotas or add nodes."
+      - alert: RingwoodKafkaCoordinatorMemoryShort
+        expr: ringwood_kafka_coordinator_memory_bytes / ringwood_kafka_coordinator_memory_limit_bytes > 0.9
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The coordinator is short of memory for {{ $labels.for }}."
+          description: "It refuses new ones at the limit. Raise --kafka-group-memory or --kafka-transaction-memory."
+      - alert: RingwoodKafkaConnectionsRefused
+        expr: rate(ringwood_kafka_refused_connections_total[5m]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has too many Kafka connections."
+          description: "Look for a program that leaks clients, or add nodes."
+      - alert: RingwoodKafkaLoginsFailing
+        expr: rate(ringwood_kafka_failed_logins_total[5m]) > 0.5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Logins with {{ $labels.method }} keep failing on {{ $labels.instance }}."
+          description: "The server log shows where they come from."
+      - alert: RingwoodOAuthKeysUnreadable
+        expr: rate(ringwood_kafka_oauth_key_failures_total[10m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot read the OAuth provider's keys."
+          description: "Logins fail once the provider rotates them. 'ringwood serve --check' shows the cause."

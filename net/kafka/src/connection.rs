@@ -62,6 +62,7 @@ struct Connection<'a> {
 
 /// A request that waits for its turn.
 struct Queued<'a> {
+    received_at: Instant,
     header: Header,
     work: Work,
     owner: Owner,
@@ -211,6 +212,7 @@ impl Connection<'_> {
             let bytes = self
                 .transfer(&owner, size, read_exact(&mut reader, size))
                 .await?;
+            let received_at = Instant::now();
             let (header, mut body) =
                 request::decode_header(bytes).map_or_else(|cause| self.refuse(&cause), Some)?;
             if is_token && header.key != ApiKey::SaslAuthenticate {
@@ -243,6 +245,7 @@ impl Connection<'_> {
                 _ => Work::Query(body, login.user(broker)?.clone()),
             };
             let queued = Queued {
+                received_at,
                 header,
                 work,
                 owner,
@@ -311,11 +314,15 @@ impl Connection<'_> {
                 true = Announced::has_stalled(announced.take()) => return None,
             };
             let Queued {
+                received_at,
                 header,
                 work,
                 owner,
                 memory,
             } = *next;
+            let requests = &self.broker.counters.requests;
+            let count =
+                || requests.record(header.key as i16, header.error.get(), received_at.elapsed());
             let budget = &self.broker.memory;
             let mut charge = budget.replies.charge(&owner, 0);
             let (mut is_last, mut _window) = (false, Vec::new());
@@ -334,16 +341,16 @@ impl Connection<'_> {
                     let mut response = Box::pin(submitted.finish(self.broker)).await;
                     (response.node_endpoints)
                         .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
-                    let mut partitions = response
-                        .responses
-                        .iter()
-                        .flat_map(|it| &it.partition_responses);
-                    match wants_reply {
-                        true => encode(&header, response)?.into(),
-                        false if partitions.all(|it| it.error_code == 0) => continue,
-                        // Closing is the only way to tell a producer that wants no reply.
-                        false => return None,
+                    if !wants_reply {
+                        header.error.note(&response);
+                        count();
+                        match header.error.get() {
+                            0 => continue,
+                            // Closing is the only way to tell a producer that wants no reply.
+                            _ => return None,
+                        }
                     }
+                    encode(&header, response)?.into()
                 }
                 Work::Query(mut body, user) => {
                     if memory.0.is_none() || !has_small_reply(header.key) {
@@ -367,6 +374,7 @@ impl Connection<'_> {
                     }
                 }
             };
+            count();
             charge.set(frame.memory_size() + frame.copied.capacity() - frame.copied.len());
             let write = frame.write(&mut writer);
             self.transfer(&owner, frame.len(), write).await?;

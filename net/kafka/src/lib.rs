@@ -20,6 +20,7 @@
 //! | `connection`, `dispatch` | framing, the order of replies, and the handler of each request |
 //! | `stalls` | wakes a producer that waits for a former coordinator |
 //! | `memory` | the memory budget |
+//! | `requests` | metrics by kind of request |
 //! | `login`, `scram`, `access` | TLS, SASL and grants |
 //! | `names`, `survey`, `metadata` | topics as logs; brokers and leaders |
 //! | `partition` | the bounds, reads, appends and transaction steps of a partition's log |
@@ -53,6 +54,7 @@ pub mod port;
 mod produce;
 mod racks;
 mod replicas;
+mod requests;
 mod route;
 mod scram;
 mod settings;
@@ -145,6 +147,9 @@ pub struct Listener {
 #[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Counters {
+    pub requests: requests::Requests,
+    /// The shares of the memory budget.
+    pub memory: memory::Gauges,
     /// The bytes of records in Fetch responses that the listener has copied or encoded.
     pub copied: AtomicU64,
     /// Those that it has passed on as slices of what it had read.
@@ -180,6 +185,11 @@ pub struct Counters {
     /// The transactional ids that it knows, and those that it has forgotten.
     pub ids: AtomicU64,
     pub forgotten_ids: AtomicU64,
+    /// The transactions that it has yet to finish, and the age of the oldest in seconds.
+    pub open_transactions: AtomicU64,
+    pub oldest_transaction_age: AtomicU64,
+    /// The connections that were closed at once, because the node had its most.
+    pub refused_connections: AtomicU64,
     /// The open connections of each port.
     pub connections: BTreeMap<String, AtomicU64>,
     /// SASL logins, by the number of their [`Method`].
@@ -452,7 +462,9 @@ impl ListenerBuilder {
             .prefer_node(node.id())
             .queue_bytes(QUEUE_SIZE)
             .append_timeout(APPEND_TIMEOUT);
+        let memory = memory::Budget::default();
         let counters = Counters {
+            memory: memory.gauges(),
             connections: (ports.iter().map(|it| (it.name.clone(), 0.into()))).collect(),
             ..Counters::default()
         };
@@ -468,7 +480,7 @@ impl ListenerBuilder {
             leadership: node.watch_leadership(),
             notifier: node.notifier(),
             reported: Mutex::default(),
-            memory: memory::Budget::default(),
+            memory,
             connections: memory::Pool::new(CONNECTION_COUNT_MAX, CONNECTION_COUNT_MAX / 2),
             deletions: AtomicU64::new(0),
             starts: Mutex::default(),

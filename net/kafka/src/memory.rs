@@ -52,7 +52,29 @@ impl Default for Budget {
     }
 }
 
+/// A view of the shares, for the metrics.
+#[derive(Debug, Default)]
+pub struct Gauges(Vec<(&'static str, Arc<Pool>)>);
+
+impl Gauges {
+    /// Each share's name, used bytes and limit.
+    pub fn read(&self) -> impl Iterator<Item = (&'static str, usize, usize)> {
+        (self.0.iter()).map(|(name, pool)| (*name, lock(&pool.usage).total, pool.limit))
+    }
+}
+
 impl Budget {
+    pub(crate) fn gauges(&self) -> Gauges {
+        let pools = [
+            ("requests", &self.requests),
+            ("producers", &self.producers),
+            ("appends", &self.appends),
+            ("replies", &self.replies),
+            ("records", &self.records),
+        ];
+        Gauges(pools.map(|(name, pool)| (name, Arc::clone(pool))).into())
+    }
+
     /// Whether a share that stalled connections can hold is nearly used up.
     pub(crate) fn is_scarce(&self, owner: &Owner) -> bool {
         [&self.requests, &self.replies, &self.records]
@@ -72,6 +94,7 @@ pub(crate) enum Owner {
 
 /// A limited quantity. It admits a charge of any size while anything is free, so large requests do
 /// not starve, and it is overdrawn by at most one charge per thread, and those that grow after their admission.
+#[derive(Debug)]
 pub(crate) struct Pool {
     limit: usize,
     owner_limit: usize,
@@ -79,7 +102,7 @@ pub(crate) struct Pool {
     released: Arc<Notify>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Usage {
     total: usize,
     by_owner: BTreeMap<Owner, usize>,

@@ -8,6 +8,7 @@ use std::io;
 use std::net::{IpAddr, TcpListener};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -130,6 +131,7 @@ impl Thread {
             let mut calls = self.calls?;
             let slots = Arc::new(Semaphore::new(CONNECTION_COUNT_MAX));
             let sockets = sockets.into_iter().enumerate();
+            let refused = &broker.counters.refused_connections;
             let pass_calls = async {
                 while let Some((call, reply)) = calls.recv().await {
                     let _ = self.queues[0].send(Job::Call(call, reply));
@@ -137,7 +139,7 @@ impl Thread {
             };
             tokio::join!(
                 pass_calls,
-                join_all(sockets.map(|(port, it)| accept(it, port, &slots, &self.queues))),
+                join_all(sockets.map(|(port, it)| accept(it, port, &slots, &self.queues, refused))),
                 join_all(broker.ports.iter().map(|it| broker.register(it))),
                 broker.coordinate()
             );
@@ -160,6 +162,7 @@ async fn accept(
     port: usize,
     slots: &Arc<Semaphore>,
     queues: &[mpsc::UnboundedSender<Job>],
+    refused: &AtomicU64,
 ) {
     for queue in queues.iter().cycle() {
         let Ok((stream, peer)) = socket.accept().await else {
@@ -169,6 +172,8 @@ async fn accept(
         };
         if let (Ok(stream), Ok(slot)) = (stream.into_std(), Arc::clone(slots).try_acquire_owned()) {
             let _ = queue.send(Job::Connection(stream, peer.ip(), port, slot));
+        } else {
+            refused.fetch_add(1, Ordering::Relaxed);
         }
         yield_now().await;
     }

@@ -4,14 +4,15 @@
 //! with the cluster's first compacted log.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
-use ringwood_core::compaction::{Cleaner, Error, Host, Policy};
+use ringwood_core::compaction::{Cleaner, Error, Host, Logs, Policy};
 use ringwood_core::id::{GroupId, NodeId};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -21,7 +22,7 @@ use crate::client::{Cause, Client, ClientBuilder, FetchError, loopback};
 use crate::clock;
 use crate::disk::disk_space;
 use crate::notices::Notices;
-use crate::threading::AbortOnPanic;
+use crate::threading::{AbortOnPanic, lock};
 
 /// The pause between two looks at a log, or [`PAUSE_PER_LOG`] for each log if that is longer.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -43,6 +44,20 @@ const SPARE_SIZE: u64 = 16 << 20;
 /// The replicas are asked for their free space this often, and get this long to answer.
 const ROOM_AGE_MAX: Duration = Duration::from_secs(1);
 const ROOM_WAIT_MAX: Duration = Duration::from_millis(300);
+/// The backlog is measured once in this many pauses.
+const BACKLOG_PAUSE_COUNT: u32 = 3;
+
+/// The state of compaction in the logs that a node leads.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct Compaction {
+    /// The records of each log that no run has covered, the most first.
+    pub backlogs: Arc<[(String, u64)]>,
+    /// The steps that have failed since the node started.
+    pub failure_count: u64,
+    /// The logs whose last step failed.
+    pub failing: BTreeSet<GroupId>,
+}
 
 struct Cleaners {
     shared: Arc<Shared>,
@@ -140,11 +155,38 @@ impl Cleaners {
                 Err(_) => sleep(PAUSE_MIN).await,
             }
         };
+        tokio::join!(self.take_turns(&client), self.measure(&client));
+    }
+
+    /// It runs beside the turns, because the backlog grows most while they are slow or paused.
+    async fn measure(&self, client: &Client) {
+        loop {
+            let mut backlogs = Vec::new();
+            for group in self.shared.leaderships.groups() {
+                let log = self.shared.published.borrow().logs.get(&group).cloned();
+                if let Some(log) = log.filter(|it| it.compaction.is_on())
+                    && let Some(logs) = client.compacted(&log.name, group)
+                    && let Ok(Ok(offsets)) = timeout(TIMEOUT, logs.offsets(false)).await
+                {
+                    // The last record always stays in the main log.
+                    let count = offsets.stored.end.saturating_sub(offsets.stored.start + 1);
+                    backlogs.push((log.name.clone(), count));
+                }
+            }
+            backlogs.sort_by_key(|it| Reverse(it.1));
+            let pause = PAUSE_MIN.max(PAUSE_PER_LOG * backlogs.len() as u32);
+            lock(&self.shared.compaction).backlogs = backlogs.into();
+            sleep(BACKLOG_PAUSE_COUNT * pause).await;
+        }
+    }
+
+    async fn take_turns(&self, client: &Client) {
         let mut turns: BTreeMap<GroupId, Turn> = BTreeMap::new();
         loop {
             sleep(PAUSE_MIN.max(PAUSE_PER_LOG * turns.len() as u32)).await;
             let led = self.shared.leaderships.groups();
             turns.retain(|group, _| led.contains(group));
+            (lock(&self.shared.compaction).failing).retain(|it| turns.contains_key(it));
             for group in led.into_iter().take_while(|_| self.shared.may_clean()) {
                 let log = self.shared.published.borrow().logs.get(&group).cloned();
                 let Some(log) = log.filter(|it| it.kept.is_some()) else {
@@ -168,7 +210,7 @@ impl Cleaners {
                 }
                 let node = Node {
                     dir: &self.dir,
-                    client: &client,
+                    client,
                     voters: &log.voters,
                     quorum_room: Cell::new(None),
                     working_since: Cell::new(Instant::now()),
@@ -180,6 +222,13 @@ impl Cleaners {
                 if let Some(cause) = turn.on_result(result) {
                     let text = format!("cannot compact log {}: {cause}; retrying", log.name);
                     self.notices.report(text);
+                }
+                let mut state = lock(&self.shared.compaction);
+                if turn.failure_count + turn.shortage_count > 0 {
+                    state.failure_count += 1;
+                    state.failing.insert(group);
+                } else {
+                    state.failing.remove(&group);
                 }
             }
         }

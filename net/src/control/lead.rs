@@ -7,11 +7,11 @@ use ringwood_core::catalog::call::Local;
 use ringwood_core::catalog::request::Guard;
 use ringwood_core::catalog::{Action, DeadNodes};
 use ringwood_core::id::Nanos;
-use ringwood_core::lease::Expiries;
+use ringwood_core::lease::{Command, Expiries};
 use ringwood_core::topology::{CATALOG_NAME, Level};
 use tokio::time::{Instant, sleep};
 
-use super::{Control, RETRY_PAUSE, TIMEOUT};
+use super::{Control, LAST_BACKUP_LEASE, RETRY_PAUSE, TIMEOUT};
 use crate::clock;
 use crate::security::{Principal, Tls};
 
@@ -21,6 +21,16 @@ const EXPIRY_PAUSE_FACTOR: u32 = 100;
 const DEAD_NODE_INTERVAL: Duration = Duration::from_millis(500);
 /// Enough to survey the nodes. After a longer pause, the dead ones may have returned.
 const REPLACE_TIMEOUT: Nanos = Nanos::from_millis(30_000);
+
+/// Turns an expiry of that lease into its renewal. The next scan finds the other leases again.
+fn keep_last_backup(command: Command) -> Command {
+    if let Command::Expire(due) = &command
+        && let Some((name, claim, _)) = due.iter().find(|it| it.0 == LAST_BACKUP_LEASE)
+    {
+        return Command::RenewAll(vec![(name.clone(), *claim)]);
+    }
+    command
+}
 
 impl Control {
     pub(super) async fn lead(&self) {
@@ -100,7 +110,7 @@ impl Control {
             let due = expiries.poll(clock::now(), self.catalog().leases());
             let pause = (started.elapsed() * EXPIRY_PAUSE_FACTOR)
                 .clamp(EXPIRY_INTERVAL, DEAD_NODE_INTERVAL);
-            match due {
+            match due.map(keep_last_backup) {
                 Some(command)
                     if self
                         .propose(clock::random_u64(), Action::Lease(command.clone()))

@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -45,6 +45,7 @@ use tokio::sync::{Notify, OnceCell, mpsc, oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::Instant;
 
+pub use self::clean::Compaction;
 use self::leadership::Leaderships;
 use crate::client::{Client, loopback};
 use crate::clock;
@@ -55,6 +56,10 @@ use crate::notices::Notices;
 use crate::security::Security;
 use crate::shards::Shards;
 use crate::threading::AbortOnPanic;
+
+/// Its holder is the time of the last backup, in seconds since 1970. The catalog's leader renews it.
+#[doc(hidden)]
+pub const LAST_BACKUP_LEASE: &str = "kafka/last-backup";
 
 /// How long the catalog or another node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -88,6 +93,9 @@ pub(crate) struct Shared {
     pub(crate) listener: Mutex<Option<mpsc::UnboundedSender<ListenerCall>>>,
     /// See [`BACKUP_LEASE`].
     is_cleaning_paused: AtomicBool,
+    /// See [`LAST_BACKUP_LEASE`].
+    pub(crate) last_backup: AtomicU64,
+    pub(crate) compaction: Mutex<Compaction>,
     /// Why the thread has stopped the node.
     pub(crate) exclusion: OnceLock<String>,
 }
@@ -143,6 +151,11 @@ impl Shared {
     }
 }
 
+fn last_backup(catalog: &Catalog) -> u64 {
+    let lease = catalog.leases().get(LAST_BACKUP_LEASE);
+    lease.and_then(|it| it.holder.parse().ok()).unwrap_or(0)
+}
+
 impl ControlThread {
     pub(crate) fn start(
         setup: Setup,
@@ -161,6 +174,8 @@ impl ControlThread {
             leaderships: Leaderships::default(),
             listener: Mutex::default(),
             is_cleaning_paused: AtomicBool::new(false),
+            last_backup: last_backup(&catalog).into(),
+            compaction: Mutex::default(),
             exclusion: OnceLock::new(),
         });
         let control = Control::new(setup, Arc::clone(&shared), catalog);
@@ -322,6 +337,7 @@ impl Control {
             .record(self.catalog().stamp(clock::now()));
         let is_paused = self.catalog().leases().get(BACKUP_LEASE).is_some();
         (self.shared.is_cleaning_paused).store(is_paused, Ordering::Relaxed);
+        (self.shared.last_backup).store(last_backup(&self.catalog()), Ordering::Relaxed);
         let handovers = self.catalog().leases().handovers();
         self.handovers
             .send_if_modified(|known| std::mem::replace(known, handovers) != handovers);

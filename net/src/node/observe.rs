@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::header::ClusterTag;
@@ -13,6 +14,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Node;
 use crate::config::read_topology;
+pub use crate::control::{Compaction, LAST_BACKUP_LEASE};
 use crate::control::{ListenerCall, Shared};
 use crate::disk::disk_space;
 use crate::event_loop::ShardEvent;
@@ -127,6 +129,19 @@ impl Observer {
         let topology = read_topology(self.shards.0.upgrade()?.plan.root.path()).ok()?;
         let (host, _) = topology.nodes.get(&self.id)?.address.rsplit_once(':')?;
         Some(host.to_owned())
+    }
+
+    /// When the last complete backup began to read the logs, in seconds since 1970; 0 if there is none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_backup(&self) -> u64 {
+        self.control.last_backup.load(Ordering::Relaxed)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn compaction(&self) -> Compaction {
+        lock(&self.control.compaction).clone()
     }
 
     /// Whether this node leads the log.

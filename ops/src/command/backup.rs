@@ -1,5 +1,7 @@
 //! `backup`: copies a running cluster, and makes a new cluster from the copy.
 
+mod last;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -137,6 +139,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             };
             let store = Store::open(&location, true, timeout(global)).await?;
             let it = create(&client, &store, &options).await?;
+            last::record(&client, it.manifest.cut_ms.0).await;
             report(global, &it.manifest, it.copied_size, "copied", it.warnings)
         }
         Subcommand::List { location } => {

@@ -45,6 +45,11 @@ impl Flags {
         self.tls_cert.is_some()
     }
 
+    /// Whether the node has TLS and also accepts plaintext.
+    pub(super) fn is_optional(&self) -> bool {
+        matches!(self.tls_mode, Some(Mode::Allow | Mode::Prefer))
+    }
+
     /// The node's credentials, and its certificate as clients see it.
     pub(super) fn load(&self) -> Result<Option<(Tls, Certificate)>, Failure> {
         let (Some(path), key) = (&self.tls_cert, self.tls_key.as_deref()) else {

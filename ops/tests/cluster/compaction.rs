@@ -270,7 +270,9 @@ fn a_run_that_does_not_fit_takes_no_space_and_starts_once_it_fits() {
     };
     let Mounted { fleet, disks } = &mut cluster;
     let log = fleet.dir("server.log");
-    let mut serve = fleet.command("serve n1 --spin never");
+    let http = unused_address();
+    let metric = |name: &str| crate::web::scrape(&http)[&format!("compaction_{name}")];
+    let mut serve = fleet.command(&format!("serve n1 --spin never --http {http}"));
     let served = start(serve.stderr(File::create(&log).unwrap()));
     fleet.running.insert("n1".into(), served);
     fleet.run("log create c");
@@ -296,8 +298,15 @@ fn a_run_that_does_not_fit_takes_no_space_and_starts_once_it_fits() {
             .contains("MiB of free disk space")
     });
     assert_eq!(fleet.json("log describe c")["size_bytes"], before);
+    eventually("the metrics show the failure", || {
+        metric("failing_logs") == 1.0 && metric("backlog_records") == 139.0
+    });
+    assert!(metric("failures_total") > 0.0);
     filling.set_len(0).unwrap();
     drop(filling);
     await_run(fleet);
+    eventually("they show its end", || {
+        metric("failing_logs") + metric("backlog_records") == 0.0
+    });
     await_cleaned(fleet, &table);
 }

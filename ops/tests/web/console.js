@@ -104,6 +104,27 @@ await withPage(
     await page.click("#newer");
     await shows(55, 64);
     await checkPhone(page, "log");
+
+    // A filter applies from the present position, and is part of the address.
+    await page.fill("#key", "customer-4");
+    await page.press("#key", "Enter");
+    await shows(60, 60);
+    await see(page, "#notes", /Searched 10 of 65 offsets.*64 reads/);
+    await page.click("text=Newest");
+    await page.reload();
+    await shows(60, 4);
+    await checkPhone(page, "log-filtered");
+    await page.fill("#text", "&absent");
+    await page.press("#text", "Enter");
+    await see(page, "#notes", /Searched all 65 offsets.*No record in this range matches/);
+    await page.fill("#key", "");
+    await page.fill("#text", MARKUP);
+    await page.press("#text", "Enter");
+    await shows(62, 60);
+    await page.fill("#text", "");
+    await page.press("#text", "Enter");
+    await shows(64, 40);
+
     ringwood("log trim orders-1 --before 5");
     await page.fill("#offset", "2");
     await page.press("#offset", "Enter");

@@ -223,12 +223,16 @@ impl Broker {
 
     fn publish_sizes(&self, groups: &Groups) {
         let (counters, ids) = (&self.counters, &groups.transactions);
+        let ages = ids.ages(transaction::now());
+        let (open_count, age_max) = (ages.len(), ages.max().unwrap_or(0) / 1000);
         for (counter, value) in [
             (&counters.group_memory, groups.size()),
             (&counters.group_memory_max, self.settings.group_memory),
             (&counters.id_memory, ids.usage.total()),
             (&counters.id_memory_max, self.settings.transaction_memory),
             (&counters.ids, ids.count()),
+            (&counters.open_transactions, open_count),
+            (&counters.oldest_transaction_age, age_max as usize),
         ] {
             counter.store(value as u64, Ordering::Relaxed);
         }

@@ -24,6 +24,7 @@ pub(crate) fn encode(
     response: &FetchResponse,
     records: Vec<Slices>,
 ) -> Option<Slices> {
+    header.error.note(response);
     let (version, mut records) = (header.version, records.into_iter());
     let mut out = Slices::from(frame(header, 0, |_| Some(()))?);
     out.copied.put_i32(response.throttle_time_ms);
@@ -200,6 +201,7 @@ mod tests {
                 response.node_endpoints = vec![endpoint; random.usize(..3)];
             }
             let header = Header {
+                error: Default::default(),
                 key: ApiKey::Fetch,
                 version,
                 correlation: random.i32(..),

@@ -2,13 +2,15 @@
 
 use bytes::BufMut;
 use kafka_protocol::messages::DescribeConfigsResponse;
-use kafka_protocol::protocol::{Encodable, StrBytes};
+use kafka_protocol::protocol::StrBytes;
 
+use super::outcome::Response;
 use super::request::Header;
 use super::{Frame, SOURCE_DEFAULT, encode, frame};
 
 /// For a version whose body has the layout of `version`.
-pub(crate) fn encode_as(header: &Header, version: i16, response: impl Encodable) -> Option<Frame> {
+pub(crate) fn encode_as(header: &Header, version: i16, response: impl Response) -> Option<Frame> {
+    header.error.note(&response);
     frame(header, 0, |out| response.encode(out, version).ok())
 }
 
@@ -16,11 +18,12 @@ pub(crate) fn encode_as(header: &Header, version: i16, response: impl Encodable)
 pub(crate) fn encode_unthrottled(
     header: &Header,
     since: i16,
-    response: impl Encodable,
+    response: impl Response,
 ) -> Option<Frame> {
     if header.version >= since {
         return encode(header, response);
     }
+    header.error.note(&response);
     frame(header, 0, |out| {
         let start = out.len();
         response.encode(out, since).ok()?;
@@ -34,6 +37,7 @@ pub(crate) fn encode_configs(header: &Header, response: DescribeConfigsResponse)
     if header.version > 0 {
         return encode(header, response);
     }
+    header.error.note(&response);
     frame(header, 0, |out| {
         out.put_i32(response.throttle_time_ms);
         out.put_u32(response.results.len() as u32);

@@ -5,6 +5,7 @@ pub(crate) mod consumer;
 pub(crate) mod fetch;
 pub(crate) mod group;
 pub(crate) mod legacy;
+pub(crate) mod outcome;
 pub(crate) mod reader;
 pub(crate) mod request;
 pub(crate) mod slices;
@@ -70,7 +71,8 @@ pub(crate) fn code_of(error: FetchError) -> Code {
 /// A response with its size and header.
 pub(crate) type Frame = Vec<u8>;
 
-pub(crate) fn encode(header: &request::Header, response: impl Encodable) -> Option<Frame> {
+pub(crate) fn encode(header: &request::Header, response: impl outcome::Response) -> Option<Frame> {
+    header.error.note(&response);
     let size = response.compute_size(header.version).ok()?;
     frame(header, size, |out| {
         response.encode(out, header.version).ok()

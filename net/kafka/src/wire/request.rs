@@ -70,6 +70,8 @@ pub(crate) struct Header {
     pub(crate) version: i16,
     pub(crate) correlation: i32,
     pub(crate) client: String,
+    /// Set when the response is encoded.
+    pub(crate) error: super::outcome::FirstError,
 }
 
 /// A topic as a request names it.
@@ -277,6 +279,7 @@ pub(crate) fn decode_header(bytes: Bytes) -> Result<(Header, Reader), String> {
                 version,
                 correlation,
                 client,
+                error: Default::default(),
             },
             r,
         ));
@@ -300,6 +303,7 @@ pub(crate) fn decode_header(bytes: Bytes) -> Result<(Header, Reader), String> {
         version,
         correlation,
         client,
+        error: Default::default(),
     };
     Ok((header, r))
 }

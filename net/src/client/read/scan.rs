@@ -22,7 +22,7 @@ type Fetched<R> = Result<(Vec<(u64, R)>, u64), FetchError>;
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Scan<T> {
-    /// All records in `offsets`, in order.
+    /// All wanted records in `offsets`, in order.
     pub records: Vec<T>,
     pub offsets: Range<u64>,
 }
@@ -36,10 +36,11 @@ impl Client {
         range: Range<u64>,
         count: usize,
         size_max: u32,
+        is_wanted: impl Fn(&StoredMessage) -> bool,
         show: impl Fn(&StoredMessage) -> T,
     ) -> Result<Scan<T>, FetchError> {
         let fetch = |from| self.scan_page(log, id, Isolation::Committed, from, size_max);
-        forward(range, count, fetch, |it| show(&it.1)).await
+        forward(range, count, fetch, |it| is_wanted(&it.1), |it| show(&it.1)).await
     }
 
     /// The same from its end.
@@ -49,10 +50,11 @@ impl Client {
         range: Range<u64>,
         count: usize,
         size_max: u32,
+        is_wanted: impl Fn(&StoredMessage) -> bool,
         show: impl Fn(&StoredMessage) -> T,
     ) -> Result<Scan<T>, FetchError> {
         let fetch = |from| self.scan_page(log, id, Isolation::Committed, from, size_max);
-        backward(range, count, fetch, |it| show(&it.1)).await
+        backward(range, count, fetch, |it| is_wanted(&it.1), |it| show(&it.1)).await
     }
 
     /// The offset from which `count` records below `end` are visible.
@@ -70,7 +72,7 @@ impl Client {
             if end - first <= count {
                 return Ok(first);
             }
-            let found = backward(first..end, count as usize, fetch, |_| ()).await?;
+            let found = backward(first..end, count as usize, fetch, |_| true, |_| ()).await?;
             if found.offsets.is_empty() {
                 return Err(FetchError::Rewound { offset: end });
             }
@@ -106,6 +108,7 @@ async fn forward<R, T, F: Future<Output = Fetched<R>>>(
     range: Range<u64>,
     count: usize,
     fetch: impl Fn(u64) -> F,
+    is_wanted: impl Fn(&(u64, R)) -> bool,
     show: impl Fn(&(u64, R)) -> T,
 ) -> Result<Scan<T>, FetchError> {
     let (mut records, mut next) = (Vec::new(), range.start);
@@ -114,7 +117,7 @@ async fn forward<R, T, F: Future<Output = Fetched<R>>>(
             break;
         }
         let (mut fetched, end) = fetch(next).await?;
-        fetched.retain(|it| it.0 < range.end);
+        fetched.retain(|it| it.0 < range.end && is_wanted(it));
         let wanted = count - records.len();
         next = fetched.get(wanted).map_or(end.min(range.end), |it| it.0);
         records.extend(fetched.iter().take(wanted).map(&show));
@@ -131,6 +134,7 @@ async fn backward<R, T, F: Future<Output = Fetched<R>>>(
     range: Range<u64>,
     count: usize,
     fetch: impl Fn(u64) -> F,
+    is_wanted: impl Fn(&(u64, R)) -> bool,
     show: impl Fn(&(u64, R)) -> T,
 ) -> Result<Scan<T>, FetchError> {
     let (mut records, mut start) = (Vec::new(), range.end);
@@ -153,6 +157,7 @@ async fn backward<R, T, F: Future<Output = Fetched<R>>>(
         if !fetched.is_empty() {
             fell_short_at = None;
         }
+        fetched.retain(&is_wanted);
         let surplus = fetched.len().saturating_sub(count - records.len());
         start = if surplus > 0 {
             fetched[surplus].0
@@ -194,21 +199,27 @@ mod tests {
                 let next = records.last().map_or(end, |it| it.0 + 1);
                 std::future::ready(Ok((records, next)))
             };
-            for is_forward in [true, false] {
+            for (is_forward, step) in [(true, 1), (false, 1), (true, 7), (false, 7)] {
+                let stored = Vec::from_iter(stored.iter().copied().filter(|it| it % step == 0));
                 let (mut left, mut found) = (first..end, Vec::new());
                 while !left.is_empty() {
                     let Scan { records, offsets } = match is_forward {
-                        true => forward(left.clone(), 25, fetch, |it| it.0).await,
-                        false => backward(left.clone(), 25, fetch, |it| it.0).await,
+                        true => {
+                            forward(left.clone(), 25, fetch, |it| it.0 % step == 0, |it| it.0).await
+                        }
+                        false => {
+                            backward(left.clone(), 25, fetch, |it| it.0 % step == 0, |it| it.0)
+                                .await
+                        }
                     }
                     .unwrap();
                     let expected = stored.iter().filter(|it| offsets.contains(it));
                     assert!(records.iter().eq(expected), "seed {seed}");
                     assert!(!offsets.is_empty() && records.len() <= 25, "seed {seed}");
                     assert!(fetch_count.take() <= FETCH_COUNT_MAX);
-                    // Without gaps, only the last page is short.
+                    // Without gaps or a filter, only the last page is short.
                     assert!(
-                        gap_bits > 0 || records.len() == 25 || offsets == left,
+                        gap_bits > 0 || step > 1 || records.len() == 25 || offsets == left,
                         "seed {seed}"
                     );
                     left = match is_forward {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ringwood_core::id::NodeId;
 use ringwood_core::limits::RECORD_SIZE_MAX;
+use ringwood_core::log::transactions::OpenTransaction;
 use ringwood_net::client::Client;
 use ringwood_net::client::admin::{Change, LogOptions, LogView, Overview};
 use serde_json::{Value, json};
@@ -17,6 +18,8 @@ use crate::cli::units::{parse_age, parse_size, show_size};
 use crate::remote::connect::{self, catalog_failure};
 use crate::remote::survey::{Log, Retention};
 use crate::remote::topic::{gap_warnings, refuse_topics};
+
+const TRANSACTIONS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One value to clap, which gives nested options another meaning.
 type Limit<T> = Option<T>;
@@ -287,6 +290,28 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
     )
 }
 
+/// The oldest is the first. `None` if the leader does not tell, as to a user who may not read the log.
+async fn open_transactions(client: &Client, log: &Log) -> Option<Vec<OpenTransaction>> {
+    let id = log.leader.as_ref().and(client.log_id(&log.name))?;
+    let ends = tokio::time::timeout(TRANSACTIONS_TIMEOUT, client.recent_ends(id)).await;
+    Some(ends.ok()?.ok()?.open.unwrap_or_default())
+}
+
+fn transaction_line(open: &[OpenTransaction]) -> Option<String> {
+    let OpenTransaction {
+        producer,
+        epoch,
+        first_offset,
+    } = open.first()?;
+    let others = match open.len() {
+        1 => String::new(),
+        count => format!(" (the oldest of {count})"),
+    };
+    Some(format!(
+        "open transaction: from offset {first_offset}, producer {producer}, epoch {epoch}{others}; committed reads stop there\n"
+    ))
+}
+
 async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, Failure> {
     refuse_topics(client, [name])?;
     let overview = overview_with_sizes(client).await?;
@@ -305,6 +330,7 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
         )
         .fix("see 'ringwood log list'"));
     };
+    let open = open_transactions(client, log).await;
     let number = |it: Option<Wide>| it.map_or("-".into(), |it| it.0.to_string());
     let size = |it: Option<Wide>| it.map_or("unknown".into(), |it| show_size(it.0));
     let mut table = output::table(&["NODE", "ROLE", "STATE", "DURABLE", "LAG", "DISK FREE"]);
@@ -320,7 +346,7 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
         ]);
     }
     let text = format!(
-        "log: {name}\nsize: {}{}\nshard: {}\nretention: {}\n{}{}replicas: {}\nleader: {} in term {}\nfirst offset: {}\nend offset: {}\n\n{}",
+        "log: {name}\nsize: {}{}\nshard: {}\nretention: {}\n{}{}replicas: {}\nleader: {} in term {}\nfirst offset: {}\nend offset: {}\n{}\n{}",
         size(log.size_bytes),
         log.size_bytes.map_or("", |_| " on one replica"),
         log.shard,
@@ -335,6 +361,9 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
         number(log.term),
         number(log.first_offset),
         number(log.end_offset),
+        open.as_deref()
+            .and_then(transaction_line)
+            .unwrap_or_default(),
         output::table_text(&mut table),
     );
     let mut document = json!(log);
@@ -342,5 +371,7 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
     document["wanted_replicas"] = json!(placed.and_then(|log| log.wanted_replicas));
     document["max_record_size_bytes"] = json!(placed.map(record_size_max));
     document["compaction"] = placed.map_or(Value::Null, compaction_json);
+    let show = |it: &OpenTransaction| json!({ "producer": Wide(it.producer), "epoch": it.epoch, "first_offset": Wide(it.first_offset) });
+    document["open_transactions"] = open.map_or(Value::Null, |it| it.iter().map(show).collect());
     print(global, &document, &text)
 }

@@ -1,4 +1,4 @@
-// The records of a log, or of a topic: paged by offset or time, or followed.
+// The records of a log, or of a topic: paged by offset or time, or followed, and filtered by key or text.
 // For all partitions of a topic, it requests a page of each, and the address has an offset for each.
 
 import { Refused, html, request, update } from "./common.js";
@@ -11,7 +11,7 @@ import { block, kindOf, oneLine } from "./value.js";
  * @typedef {import("./value.js").Field} Field
  * @typedef {{ offset: string, timestamp_ms: string | null, key: Field | null, value: Field | null,
  *   headers: [Field, Field | null][], header_count: number }} Entry
- * A page holds all records from `start` to before `next`.
+ * A page holds all matching records from `start` to before `next`.
  * @typedef {{ log_id: number, first_offset: string, stable_end: string, end_offset: string, start: string,
  *   next: string, records: Entry[] }} Page
  */
@@ -24,6 +24,10 @@ const PREVIEW_LENGTH_MAX = 300;
 /** The parameters that select records. An address has at most one. */
 const POSITIONS = ["from", "before", "time", "offset", "follow"];
 const NO_POSITION = Object.fromEntries(POSITIONS.map((it) => [it, undefined]));
+const FILTERS = ["key", "text"];
+
+/** @param {URLSearchParams} params */
+const isFiltered = (params) => FILTERS.some((it) => params.has(it));
 
 /** @param {string} offset */
 const after = (offset) => String(BigInt(offset) + 1n);
@@ -114,6 +118,7 @@ function merge(pages, isBackward, limit) {
 /** @type {(pages: Page[], params: URLSearchParams) => string} */
 function whyEmpty(pages, params) {
   if (params.has("follow")) return "Waiting for records.";
+  if (isFiltered(params)) return "No record in this range matches.";
   if (params.has("offset")) return `There is no committed record at offset ${params.get("offset")}.`;
   if (pages.some((it) => it.start !== it.next)) return "The records in this range were compacted or aborted.";
   if (pages.every((it) => it.first_offset === it.stable_end)) return "There are no records.";
@@ -134,13 +139,25 @@ function omissions(log, { first_offset: first, stable_end: end, end_offset: logE
 }
 
 /**
+ * How far a filter has searched.
+ * @type {(pages: Page[]) => string}
+ */
+function searched(pages) {
+  /** @type {(from: "start" | "first_offset", to: "next" | "stable_end") => string} */
+  const total = (from, to) => count(pages.reduce((sum, it) => sum + Number(BigInt(it[to]) - BigInt(it[from])), 0));
+  const [part, all] = [total("start", "next"), total("first_offset", "stable_end")];
+  const limit = `A page ends after ${PAGE_SIZE} matches, or 64 reads of each log. Older and Newer continue.`;
+  return part === all ? `Searched all ${all} offsets.` : `Searched ${part} of ${all} offsets. ${limit}`;
+}
+
+/**
  * The request for the log with this index among those shown.
  * @type {(log: string, at: number, params: URLSearchParams, followed?: Page) => URLSearchParams}
  */
 function queryFor(log, at, params, followed) {
   const query = new URLSearchParams({ log });
   for (const [key, value] of params) {
-    if (key === "time") query.set(key, value);
+    if (key === "time" || FILTERS.includes(key)) query.set(key, value);
     else if (key !== "follow" && POSITIONS.includes(key)) query.set(key, value.split("_")[at] ?? "0");
   }
   if (followed) query.set("follow", followed.next);
@@ -210,6 +227,16 @@ export function recordsCard(name, isTopic) {
       });
   });
   const offsetForm = form(offset, () => restart({ from: offset.value.replace(/\D/g, ""), order: "oldest" }));
+  const filters = [
+    input({ id: "key", size: 14, maxlength: 256, placeholder: "Key equals", "aria-label": "Key equals" }),
+    input({ id: "text", size: 18, maxlength: 256, placeholder: "Record contains", "aria-label": "Record contains" }),
+  ];
+  const filterForm = html("form", { class: "row" }, ...filters, html("button", {}, "Filter"));
+  filterForm.addEventListener("submit", (event) => {
+    event.preventDefault();
+    isStale = true;
+    go({ offset: undefined, ...Object.fromEntries(filters.map((it) => [it.id, it.value])) });
+  });
   const controls = html(
     "div",
     { class: "row controls" },
@@ -217,6 +244,7 @@ export function recordsCard(name, isTopic) {
     html("div", { class: "row" }, oldest, older, newer, newest, follow),
     offsetForm,
     form(time, () => restart({ time: new Date(time.value).getTime(), order: "oldest" })),
+    filterForm,
   );
   const range = html("span", { id: "range", class: "muted" });
   const notes = html("div", { id: "notes", class: "notes", role: "status" });
@@ -277,6 +305,7 @@ export function recordsCard(name, isTopic) {
       list.replaceChildren(...items);
       hasSkipped = areSameLogs;
     }
+    if (isFiltered(params)) texts.push(searched(pages));
     if (hasSkipped) texts.push("Some records arrived faster than this page shows them, and were skipped.");
     showState(list.childElementCount === 0 ? [...texts, whyEmpty(pages, params)] : texts);
   }
@@ -289,12 +318,13 @@ export function recordsCard(name, isTopic) {
     const numbers = chosen === undefined ? Array.from({ length: partitionCount }, (_, at) => at) : [chosen];
     const logs = isTopic ? numbers.map((it) => `${name}-${it}`) : [name];
     const isFollowing = params.has("follow");
-    const wanted = JSON.stringify([logs, ...[...POSITIONS, "order"].map((it) => params.get(it))]);
+    const wanted = JSON.stringify([logs, ...[...POSITIONS, ...FILTERS, "order"].map((it) => params.get(it))]);
     const isSame = wanted === selection;
     partition.max = String(partitionCount - 1);
     if (isSame && (isLoading || !(isStale || isFollowing))) return;
     if (!isSame) {
       partition.value = chosen ?? "";
+      for (const it of filters) it.value = params.get(it.id) ?? "";
       offsetForm.hidden = logs.length > 1;
       offset.value = params.get("from") ?? params.get("offset") ?? "";
       time.value = params.has("time") ? (localTime(Number(params.get("time")))?.slice(0, 19) ?? "") : "";

@@ -23,17 +23,41 @@ const LAGS_LIFETIME: Duration = Duration::from_secs(10);
 const SCRAPE_IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 /// The topics that a group's row names.
 const TOPIC_COUNT_MAX: usize = 5;
+/// The topics, and the partitions, whose lag has a series: those that lag most.
+pub(super) const SERIES_COUNT_MAX: usize = 200;
+/// A scrape looks among so many for those that its user may see.
+const CANDIDATE_COUNT_MAX: usize = 10 * SERIES_COUNT_MAX;
 
-/// Each group's name, its lag in records and whether it is rebalancing. The largest lag is first.
-pub(super) type Lags = Vec<(String, u64, bool)>;
+/// Lags in records. The largest of each list is first.
+#[derive(Debug)]
+pub(super) struct Lags {
+    /// Each group's name, its lag and whether it is rebalancing.
+    pub(super) groups: Vec<(String, u64, bool)>,
+    /// By group and topic.
+    pub(super) topics: Vec<([String; 2], u64)>,
+    /// By group, topic and partition.
+    pub(super) partitions: Vec<([String; 3], u64)>,
+}
 
 /// Only the leader of the groups' log has these, because they take a survey of the cluster, and so that
 /// each group has one series. `None` on other nodes, and if the groups cannot be read.
-pub(super) async fn lags(context: &Context) -> Option<Lags> {
+pub(super) async fn lags(context: &Context, principal: &Principal) -> Option<Lags> {
     if !context.observer.leads(KAFKA_GROUPS_LOG) {
         return None;
     }
-    context.lags.value_if_ready().await.as_deref().cloned()
+    let all = context.lags.value_if_ready().await?;
+    let sees_group =
+        |it: &str| (context.security).allows(principal, Right::Read, Resource::Group, it);
+    let sees =
+        |it: &[String]| sees_group(&it[0]) && context.allows_topic(principal, Right::Read, &it[1]);
+    let groups = all.groups.iter().filter(|it| sees_group(&it.0));
+    let topics = all.topics.iter().filter(|it| sees(&it.0));
+    let partitions = all.partitions.iter().filter(|it| sees(&it.0));
+    Some(Lags {
+        groups: groups.cloned().collect(),
+        topics: topics.take(SERIES_COUNT_MAX).cloned().collect(),
+        partitions: partitions.take(SERIES_COUNT_MAX).cloned().collect(),
+    })
 }
 
 pub(super) async fn run(context: Arc<Context>) {
@@ -66,14 +90,35 @@ async fn load(client: &Client) -> Result<Vec<ConsumerGroup>, String> {
     groups.map_err(|error| format!("cannot read the consumer groups: {error}"))
 }
 
-fn lags_of(groups: Vec<ConsumerGroup>) -> Lags {
-    let lags = groups.into_iter().filter_map(|it| {
-        let is_rebalancing = !matches!(it.state.as_str(), "Stable" | "Empty");
-        Some((it.name, total_lag(&it.partitions)?, is_rebalancing))
-    });
-    let mut lags: Lags = lags.collect();
-    lags.sort_by_key(|(_, lag, _)| Reverse(*lag));
-    lags
+fn lags_of(all: Vec<ConsumerGroup>) -> Lags {
+    let (mut groups, mut topics, mut partitions) = (Vec::new(), Vec::new(), Vec::new());
+    for ConsumerGroup {
+        name,
+        state,
+        partitions: offsets,
+        ..
+    } in &all
+    {
+        let is_rebalancing = !matches!(state.as_str(), "Stable" | "Empty");
+        groups.extend(total_lag(offsets).map(|lag| (name.clone(), lag, is_rebalancing)));
+        let by_topic = offsets.chunk_by(|a, b| a.topic == b.topic);
+        topics.extend(by_topic.filter_map(|it| Some(([name, &it[0].topic], total_lag(it)?))));
+        partitions.extend(offsets.iter().filter_map(|it| Some(((name, it), it.lag?))));
+    }
+    groups.sort_by_key(|(_, lag, _)| Reverse(*lag));
+    Lags {
+        groups,
+        topics: largest(topics, |it| it.map(String::clone)),
+        partitions: largest(partitions, |(name, it)| {
+            [name.clone(), it.topic.clone(), it.partition.to_string()]
+        }),
+    }
+}
+
+fn largest<T, L>(mut lags: Vec<(T, u64)>, labels: impl Fn(T) -> L) -> Vec<(L, u64)> {
+    lags.sort_by_key(|it| Reverse(it.1));
+    let largest = lags.into_iter().take(CANDIDATE_COUNT_MAX);
+    largest.map(|(it, lag)| (labels(it), lag)).collect()
 }
 
 /// `None` if any partition's is unknown.

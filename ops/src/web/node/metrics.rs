@@ -1,5 +1,5 @@
 //! A node's Prometheus metrics. The logs, peers and consumer groups in labels are limited, so
-//! the number of series stays below 500.
+//! the number of series stays below 2,500.
 
 mod writer;
 
@@ -12,6 +12,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
+use prometheus_client::metrics::MetricType::{Counter, Gauge};
 use prometheus_client::registry::Registry;
 use ringwood_core::catalog::Expiries;
 use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
@@ -21,7 +22,7 @@ use ringwood_core::shard::observe::{ElectionCause, Histogram, Observation, PeerO
 use ringwood_core::topology::CATALOG;
 use ringwood_kafka::Counters;
 use ringwood_kafka::port::Method;
-use ringwood_net::node::observe::NodeObservation;
+use ringwood_net::node::observe::{Compaction, NodeObservation};
 
 use super::consumers::Lags;
 use super::readiness;
@@ -31,7 +32,7 @@ use writer::{Writer, seconds};
 const PEER_COUNT_MAX: usize = 32;
 /// Consumer groups with a series of their own: those that lag most.
 const GROUP_COUNT_MAX: usize = 100;
-/// Logs with a series of their own: the largest on the node.
+/// Logs with a series of their own: the largest on the node, and those with most to compact.
 const LOG_COUNT_MAX: usize = 50;
 
 /// The data of one scrape.
@@ -42,6 +43,8 @@ pub(super) struct Scrape {
     pub(super) started_at: SystemTime,
     pub(super) node: NodeObservation,
     pub(super) consumers: Option<Lags>,
+    pub(super) compaction: Compaction,
+    pub(super) last_backup: u64,
     pub(super) kafka: Option<Arc<Counters>>,
     pub(super) certificates: Option<Expiries>,
 }
@@ -55,6 +58,7 @@ impl Collector for Scrape {
         self.replicas(out)?;
         self.peers(out)?;
         self.storage(out)?;
+        self.upkeep(out)?;
         self.gossip(out)?;
         self.certificates(out)?;
         self.kafka(out)?;
@@ -222,6 +226,17 @@ impl Scrape {
         out.counter("corruptions_repaired", "Corrupt ranges repaired.", self.sum(|it| it.corruptions_repaired))
     }
 
+    fn upkeep(&self, out: &mut Writer<'_>) -> fmt::Result {
+        out.gauge("last_backup_time_seconds", "When the cluster's last complete backup read the logs' ends, in Unix time; 0 if there is none.", self.last_backup)?;
+        let Compaction { backlogs, failure_count, failing } = &self.compaction;
+        let total: u64 = backlogs.iter().map(|it| it.1).sum();
+        out.gauge("compaction_backlog_records", "Records that compaction has yet to cover in the logs led here.", total)?;
+        let largest = backlogs.iter().take(LOG_COUNT_MAX).map(|(name, count)| (&**name, *count));
+        out.gauges("log_compaction_backlog_records", "The same for the logs that have most.", "log", largest)?;
+        out.counter("compaction_failures", "Attempts to compact a log that failed or lacked disk space.", *failure_count)?;
+        out.gauge("compaction_failing_logs", "Logs led here whose last attempt did so.", failing.len())
+    }
+
     fn gossip(&self, out: &mut Writer<'_>) -> fmt::Result {
         let gossip = &self.node.gossip;
         let count = |state| gossip.members.iter().filter(|it| State::from_code(it.state) == Some(state)).count();
@@ -242,6 +257,14 @@ impl Scrape {
         let Some(kafka) = &self.kafka else {
             return Ok(());
         };
+        let kinds = kafka.requests.durations();
+        out.counters("kafka_requests", "Kafka requests that were answered.", "api", kinds.iter().map(|(api, it)| (&**api, it.count())))?;
+        out.table(Counter, "kafka_request_errors", "Those with an error in any part, by the first.", ["api", "error"], &kafka.requests.errors())?;
+        let durations = kinds.iter().map(|(api, it)| (&**api, *it));
+        out.histograms("kafka_request_duration_seconds", "From the receipt of a request until its response is ready.", "api", durations)?;
+        out.gauges("kafka_memory_bytes", "Memory that the listener uses.", "for", kafka.memory.read().map(|(name, used, _)| (name, used)))?;
+        out.gauges("kafka_memory_limit_bytes", "Memory that the listener may use.", "for", kafka.memory.read().map(|(name, _, limit)| (name, limit)))?;
+        out.counter("kafka_refused_connections", "Connections that were closed because the node had too many.", kafka.refused_connections.load(Ordering::Relaxed))?;
         let connections = kafka.connections.iter().map(|(name, count)| (&**name, count.load(Ordering::Relaxed)));
         out.gauges("kafka_connections", "Open connections of Kafka clients.", "listener", connections)?;
         let by_method = |counts: &[AtomicU64]| [Method::Scram, Method::Plain, Method::Oauth].map(|it| (it.name(), counts[it as usize].load(Ordering::Relaxed)));
@@ -277,6 +300,8 @@ impl Scrape {
         let rooms = |groups: &AtomicU64, ids: &AtomicU64| [("groups", groups.load(Ordering::Relaxed)), ("transactions", ids.load(Ordering::Relaxed))];
         out.gauges("kafka_coordinator_memory_bytes", "Memory that the coordinator uses.", "for", rooms(&kafka.group_memory, &kafka.id_memory))?;
         out.gauges("kafka_coordinator_memory_limit_bytes", "Memory that the coordinator may use.", "for", rooms(&kafka.group_memory_max, &kafka.id_memory_max))?;
+        out.gauge("kafka_open_transactions", "Transactions that the coordinator has yet to finish.", kafka.open_transactions.load(Ordering::Relaxed))?;
+        out.gauge("kafka_oldest_transaction_age_seconds", "The age of the oldest of them; 0 if there is none.", kafka.oldest_transaction_age.load(Ordering::Relaxed))?;
         out.gauge("kafka_transactional_ids", "Transactional ids that the coordinator knows.", kafka.ids.load(Ordering::Relaxed))?;
         out.counter("kafka_forgotten_transactional_ids", "Idle transactional ids that the coordinator has forgotten.", kafka.forgotten_ids.load(Ordering::Relaxed))?;
         out.counters("kafka_group_heartbeats", "Heartbeats of consumers with group.protocol=consumer. Those of share and streams groups are refused.", "result", [
@@ -289,14 +314,16 @@ impl Scrape {
     }
 
     fn consumers(&self, out: &mut Writer<'_>) -> fmt::Result {
-        let Some(lags) = &self.consumers else {
+        let Some(Lags { groups: lags, topics, partitions }) = &self.consumers else {
             return Ok(());
         };
         out.gauge("consumer_groups", "Kafka consumer groups whose lag is known.", lags.len())?;
         let count = lags.iter().filter(|(.., is_rebalancing)| *is_rebalancing).count();
         out.gauge("consumer_groups_rebalancing", "Those of them that are neither stable nor empty.", count)?;
         let largest = lags.iter().take(GROUP_COUNT_MAX).map(|(name, lag, _)| (&**name, *lag));
-        out.gauges("consumer_lag_records", "Records that the group has yet to commit.", "group", largest)
+        out.gauges("consumer_lag_records", "Records that the group has yet to commit.", "group", largest)?;
+        out.table(Gauge, "consumer_topic_lag_records", "The same in one topic.", ["group", "topic"], topics)?;
+        out.table(Gauge, "consumer_partition_lag_records", "The same in one partition.", ["group", "topic", "partition"], partitions)
     }
 }
 
@@ -309,10 +336,11 @@ mod tests {
     use ringwood_core::topology::{Log, Node, Topology};
     use ringwood_net::node::observe::ShardObservation;
 
+    use super::super::consumers::SERIES_COUNT_MAX;
     use super::*;
 
     #[test]
-    fn the_largest_cluster_has_at_most_600_series_which_include_the_worst_cases() {
+    fn the_largest_cluster_has_at_most_2500_series_which_include_the_worst_cases() {
         let node = |id| Node {
             name: format!("n{id}"),
             address: String::new(),
@@ -382,13 +410,22 @@ mod tests {
                 connections: (0..8).map(|it| (format!("l{it}"), 0.into())).collect(),
                 ..Counters::default()
             })),
-            consumers: Some(
-                (0..5_000)
+            consumers: Some(Lags {
+                groups: (0..5_000)
                     .rev()
                     .map(|it| (format!("g{it}"), it, false))
                     .collect(),
-            ),
+                topics: vec![Default::default(); SERIES_COUNT_MAX],
+                partitions: vec![Default::default(); SERIES_COUNT_MAX],
+            }),
+            compaction: Compaction {
+                backlogs: (0..5_000).map(|it| (format!("l{it}"), it)).collect(),
+                ..Compaction::default()
+            },
+            last_backup: 0,
         };
+        let requests = &scrape.kafka.as_ref().unwrap().requests;
+        (0..10_000).for_each(|it| requests.record(it / 100, it % 100, Default::default()));
         scrape.node.shards[3].state.log_sizes = Vec::from_iter((1..=10_000).map(|id| LogSize {
             group: GroupId(id),
             bytes: id.into(),
@@ -396,7 +433,7 @@ mod tests {
         }));
         let text = scrape.text();
         let series = Vec::from_iter(text.lines().filter(|line| !line.starts_with('#')));
-        assert!(series.len() <= 600, "{} series", series.len());
+        assert!(series.len() <= 2500, "{} series", series.len());
         println!("{} series", series.len());
         for expected in [
             "ringwood_peer_lag_bytes{peer=\"n1000\"} 16000",

@@ -208,20 +208,15 @@ async fn metrics(
     State(context): State<Arc<Context>>,
     Extension(principal): Extension<Principal>,
 ) -> Result<Response, Refusal> {
-    let mut consumers = consumers::lags(&context).await;
-    if let Some(lags) = &mut consumers {
-        lags.retain(|(group, ..)| {
-            context
-                .security
-                .allows(&principal, Right::Read, Resource::Group, group)
-        });
-    }
+    let consumers = consumers::lags(&context, &principal).await;
     let scrape = metrics::Scrape {
         id: context.observer.id,
         name: context.observer.name.clone(),
         started_at: context.started_at,
         node: context.observation().await?,
         consumers,
+        compaction: context.observer.compaction(),
+        last_backup: context.observer.last_backup(),
         kafka: context.kafka.clone(),
         certificates: context.security.expiries(),
     };

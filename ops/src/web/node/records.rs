@@ -8,8 +8,9 @@ use std::time::Duration;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use memchr::memmem::Finder;
 use ringwood_core::topology::{CATALOG_NAME, main_name};
-use ringwood_net::client::{Client, FetchError, Scan, StoredMessage};
+use ringwood_net::client::{Client, FetchError, Message, Scan, StoredMessage};
 use ringwood_net::security::{Principal, Resource};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -45,6 +46,10 @@ pub(super) struct Selection {
     follow: Option<u64>,
     /// Only this record.
     offset: Option<u64>,
+    /// Only records with exactly this key.
+    key: Option<String>,
+    /// Only records that have this in their key, value or headers.
+    text: Option<String>,
 }
 
 pub(super) async fn run(context: Arc<Context>) {
@@ -71,6 +76,7 @@ pub(super) async fn page(
         before,
         follow,
         offset,
+        ..
     } = &selection;
     if [from, before, follow, offset].into_iter().flatten().count() + time.iter().count() > 1 {
         let text = "give only one of from, time, before, follow and offset\n";
@@ -97,6 +103,12 @@ pub(super) async fn page(
     }
 }
 
+fn contains(message: &Message, text: &Finder<'_>) -> bool {
+    let headers = (message.headers.iter()).flat_map(|(name, value)| value.iter().chain([name]));
+    let mut parts = message.key.iter().chain(&message.value).chain(headers);
+    parts.any(|it| text.find(it).is_some())
+}
+
 async fn read(client: &Client, selection: &Selection) -> Result<Value, FetchError> {
     let log = &selection.log;
     let id = client.log_id(log).ok_or(FetchError::UnknownLog)?;
@@ -112,15 +124,20 @@ async fn read(client: &Client, selection: &Selection) -> Result<Value, FetchErro
         .offset
         .map_or(VALUE_SIZE_MAX, |_| SINGLE_VALUE_SIZE_MAX);
     let show = |it: &StoredMessage| shown::record(it.offset, &it.message, size_max);
+    let text = selection.text.as_deref().map(Finder::new);
+    let is_wanted = |StoredMessage { message, .. }: &StoredMessage| {
+        (selection.key.as_ref()).is_none_or(|it| message.key.as_deref() == Some(it.as_bytes()))
+            && text.as_ref().is_none_or(|it| contains(message, it))
+    };
     let (log, count) = ((log.as_str(), id), RECORD_COUNT_MAX);
     let Scan { records, offsets } = if let Some(offset) = selection.offset {
         let offsets = clamp(offset)..clamp(offset.saturating_add(1));
-        (client.first_records(log, offsets, 1, FETCH_SIZE, show)).await?
+        (client.first_records(log, offsets, 1, FETCH_SIZE, is_wanted, show)).await?
     } else if let Some(from) = selection.from.or(found) {
-        (client.first_records(log, clamp(from)..end, count, FETCH_SIZE, show)).await?
+        (client.first_records(log, clamp(from)..end, count, FETCH_SIZE, is_wanted, show)).await?
     } else {
         let offsets = selection.follow.map_or(first, clamp)..selection.before.map_or(end, clamp);
-        (client.last_records(log, offsets, count, FETCH_SIZE, show)).await?
+        (client.last_records(log, offsets, count, FETCH_SIZE, is_wanted, show)).await?
     };
     Ok(json!({
         "log_id": id.0,

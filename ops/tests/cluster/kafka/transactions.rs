@@ -2,6 +2,7 @@
 
 mod backup;
 mod epochs;
+mod metrics;
 mod recovery;
 
 use std::collections::BTreeMap;

@@ -60,6 +60,21 @@ async fn pages_of_records_are_bounded_and_omit_compacted_and_uncommitted_ones() 
         );
     }
 
+    // A search stops at its limit, and the next page continues it.
+    let client = fleet.client().await;
+    for _ in 0..70 {
+        let batch = Batch::new([vec![0; 128 << 10]]);
+        client.append_batch("large", batch).await.unwrap();
+    }
+    fleet.feed("append large", &format!("{wide}needle"));
+    let first = page("large&text=needle&from=0");
+    assert!(offsets(&first).is_empty());
+    let next = first["next"].as_str().unwrap();
+    assert_eq!(
+        offsets(&page(&format!("large&text=needle&from={next}"))),
+        [100]
+    );
+
     // This log is newer than the listener's list of logs.
     fleet.run("log create prices --compact --max-compaction-lag 1ms");
     let key = |at| if at % 1000 == 0 { at } else { 1 };
@@ -72,8 +87,9 @@ async fn pages_of_records_are_bounded_and_omit_compacted_and_uncommitted_ones() 
     assert_eq!(offsets(&page("prices&from=1")), [1000, 2000, 2999]);
     assert_eq!(offsets(&page("prices&before=2000")), [0, 1000]);
     assert!(offsets(&page("prices&offset=7")).is_empty());
+    assert_eq!(offsets(&page("prices&key=1")), [2999]);
+    assert_eq!(offsets(&page("prices&text=1")), [1000, 2999]);
 
-    let client = fleet.client().await;
     let log = client.log_id("paid").unwrap();
     let step = |step, counter| {
         client.transact(
@@ -97,7 +113,15 @@ async fn pages_of_records_are_bounded_and_omit_compacted_and_uncommitted_ones() 
         offsets(&open) == [0] && open["stable_end"] == "1" && open["end_offset"] == "3",
         "{open}"
     );
+    assert!(
+        fleet
+            .run("log describe paid")
+            .contains("open transaction: from offset 1, producer 1, epoch 0")
+    );
+    let listed = || fleet.column("log describe paid", "open_transactions", "first_offset");
+    assert_eq!(listed(), ["1"]);
     step(TransactionStep::Abort, 2).await.unwrap();
+    assert!(listed().is_empty());
     assert_eq!(offsets(&page("paid")), [0, 2]);
 }
 

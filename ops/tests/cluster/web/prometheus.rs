@@ -46,7 +46,7 @@ fn prometheus_scrapes_the_nodes_and_every_dashboard_query_has_data() {
     let (Some(prometheus), Some(promtool)) = (tool("prometheus"), tool("promtool")) else {
         return;
     };
-    let cluster = Cluster::start(3, "orders-0");
+    let mut cluster = Cluster::start(3, "orders-0");
     // A group that has read 40 of 100 records, as the Kafka listener would store it.
     cluster.fleet.run("append orders-0 --count 100");
     cluster.fleet.run("log create __kafka_groups");
@@ -55,6 +55,12 @@ fn prometheus_scrapes_the_nodes_and_every_dashboard_query_has_data() {
     cluster
         .fleet
         .feed("append __kafka_groups", &record.to_string());
+
+    cluster.fleet.run("log create prices --compact");
+    cluster.fleet.run("backup create backups");
+    cluster.fleet.kill("n3");
+    let flags = format!("--http {} --kafka {}", cluster.http[2], unused_address());
+    cluster.fleet.serve("n3", &flags);
 
     let (dir, address) = (tempdir(), unused_address());
     let config = json!({
@@ -86,10 +92,16 @@ fn prometheus_scrapes_the_nodes_and_every_dashboard_query_has_data() {
     eventually("all nodes are scraped", || {
         query("sum(up)")["value"][1] == "3"
     });
-    eventually("one node reports the lag", || {
-        let lag = query("sum by (group) (ringwood_consumer_lag_records)");
-        lag["metric"]["group"] == GROUP && lag["value"][1] == "60"
-    });
+    for series in [
+        "lag_records",
+        "topic_lag_records{topic='orders'}",
+        "partition_lag_records{topic='orders',partition='0'}",
+    ] {
+        eventually("one node reports the lag", || {
+            let lag = query(&format!("sum by (group) (ringwood_consumer_{series})"));
+            lag["metric"]["group"] == GROUP && lag["value"][1] == "60"
+        });
+    }
 
     let dashboard = std::fs::read_to_string(source("monitoring/dashboard.json")).unwrap();
     let dashboard: Value = serde_json::from_str(&dashboard).unwrap();

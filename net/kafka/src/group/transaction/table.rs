@@ -101,6 +101,11 @@ impl Transactions {
         self.unfinished.len() + self.finished.len()
     }
 
+    /// The age of each unfinished transaction.
+    pub(in crate::group) fn ages(&self, now: Millis) -> impl ExactSizeIterator<Item = Millis> {
+        (self.unfinished.values()).map(move |it| (now - it.started_at.unwrap_or(now)).max(0))
+    }
+
     pub(super) fn get(&self, id: &str) -> Option<Cow<'_, Transaction>> {
         let unfinished = self.unfinished.get(id).map(Cow::Borrowed);
         unfinished.or_else(|| self.finished.get(id).map(Cow::Owned))

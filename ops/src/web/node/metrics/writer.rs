@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, MetricEncoder, NoLabelSet};
+use prometheus_client::encoding::{
+    DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, MetricEncoder, NoLabelSet,
+};
 use prometheus_client::metrics::MetricType;
 use ringwood_core::id::Nanos;
 use ringwood_core::shard::observe::Histogram;
@@ -11,7 +13,7 @@ pub(super) fn seconds(span: Nanos) -> f64 {
     span.0 as f64 / 1e9
 }
 
-fn encode_counter(out: &mut MetricEncoder<'_>, value: &u64) -> fmt::Result {
+fn encode_counter<T: EncodeCounterValue>(out: &mut MetricEncoder<'_>, value: &T) -> fmt::Result {
     out.encode_counter::<NoLabelSet, _, u64>(value, None)
 }
 
@@ -77,15 +79,36 @@ impl Writer<'_> {
         })
     }
 
-    pub(super) fn counters<'v>(
+    pub(super) fn counters<'v, T: EncodeCounterValue>(
         &mut self,
         name: &str,
         help: &str,
         label: &str,
-        series: impl IntoIterator<Item = (&'v str, u64)>,
+        series: impl IntoIterator<Item = (&'v str, T)>,
     ) -> fmt::Result {
         self.metric(name, help, MetricType::Counter, |out| {
             each(out, label, series, encode_counter)
+        })
+    }
+
+    /// One series for each combination of the labels' values. `kind` is a counter or a gauge.
+    pub(super) fn table<const N: usize>(
+        &mut self,
+        kind: MetricType,
+        name: &str,
+        help: &str,
+        labels: [&str; N],
+        series: &[([String; N], u64)],
+    ) -> fmt::Result {
+        self.metric(name, help, kind, |out| {
+            series.iter().try_for_each(|(texts, value)| {
+                let labels: [_; N] = std::array::from_fn(|at| (labels[at], &*texts[at]));
+                let mut out = out.encode_family(&labels)?;
+                match kind {
+                    MetricType::Counter => encode_counter(&mut out, value),
+                    _ => out.encode_gauge(value),
+                }
+            })
         })
     }
 
