@@ -31,6 +31,9 @@ pub enum Request {
         /// The user for whom a node makes the change, such as a client of its Kafka listener.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         on_behalf_of: Option<String>,
+        /// The name and address of that listener's client, for the audit trail.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        kafka_client: Option<(String, String)>,
     },
     /// [`Operation`](super::Operation), once it has ended or after a short wait.
     Operation(u64),
@@ -57,6 +60,8 @@ pub enum Request {
     },
     /// `Vec<UserReply>`.
     Users,
+    /// `(Vec<Acl>, Vec<QuotaRule>)`. Release 0.1.2 refuses it.
+    AclsAndQuotas,
     /// A request from another node, about the answering node only.
     Local(Local),
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::SettingChanges;
-use super::access::{Grant, Verifier};
+use super::access::{AccessChange, Grant, Verifier};
 use crate::id::NodeId;
 use crate::limits::{LOG_NAME_SIZE_MAX, NAME_SIZE_MAX};
 use crate::topology::{Compaction, Granularity, Retention, is_default};
@@ -73,7 +73,7 @@ pub enum Change {
         /// The grants, as they were given.
         grants: Vec<Grant>,
     },
-    /// Removes a user's grants and password.
+    /// Removes a user's grants, ACLs and password.
     DeleteUser(String),
     #[doc(hidden)]
     SetPassword {
@@ -99,6 +99,9 @@ pub enum Change {
     /// Moves logs to these nodes. An empty list cancels a log's reassignment.
     #[doc(hidden)]
     Reassign(BTreeMap<String, Vec<NodeId>>),
+    /// Makes all of these changes, or none.
+    #[doc(hidden)]
+    Access(Vec<AccessChange>),
 }
 
 impl Change {

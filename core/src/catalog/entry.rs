@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Refusal;
-use super::access::User;
+use super::access::{AccessChange, User};
 use super::request::{Stale, Subject};
 use super::settings::Settings;
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
@@ -173,6 +173,8 @@ pub enum Edit {
         name: String,
         user: Option<User>,
     },
+    /// From level 3 on.
+    Access(Vec<AccessChange>),
     /// Raises the feature level, once every node has marked its directory for it.
     SetLevel {
         level: Level,

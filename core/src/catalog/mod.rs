@@ -491,12 +491,12 @@ impl Catalog {
                     }),
                 );
             }
-            Edit::SetUser { name, user } => {
-                let users = &mut Arc::make_mut(&mut self.policy).users;
-                match user {
-                    Some(user) => users.insert(name, user),
-                    None => users.remove(&name),
-                };
+            Edit::SetUser { name, user } => Arc::make_mut(&mut self.policy).set_user(name, user),
+            Edit::Access(changes) => {
+                let policy = Arc::make_mut(&mut self.policy);
+                changes.iter().for_each(|it| policy.change(it));
+                // Tools make thousands of these, which must not displace the rest of the history.
+                return Ok(Outcome::Done);
             }
             Edit::LimitMoveRate { bytes_per_second } => {
                 self.topology.move_rate_limit = bytes_per_second

@@ -197,6 +197,12 @@ fn change_subjects(change: &Change) -> Vec<Subject> {
         | Change::Revoke { user, .. }
         | Change::SetPassword { user, .. }
         | Change::DeleteUser(user) => return vec![subject(&["user", user])],
+        Change::Access(changes) => {
+            let users = changes.iter().map(|it| it.user().unwrap_or_default());
+            let mut subjects = sorted(users.map(|it| subject(&["user", it])).collect());
+            subjects.dedup();
+            return subjects;
+        }
         // Many nodes may join at once.
         Change::Register { name, .. } => return vec![node(name)],
         Change::AddMembers(names) | Change::RemoveMembers(names) => {

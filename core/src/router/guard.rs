@@ -41,6 +41,10 @@ pub struct Remote {
     /// The node in its `Hello`; 0 for a client.
     claimed: NodeId,
     reads_v2: bool,
+    /// The user's [`Policy::serial`] at the first frame.
+    serial: Option<u64>,
+    /// Why the last frame was denied, until it is taken for the audit trail.
+    pub denial: Option<String>,
 }
 
 impl Remote {
@@ -51,6 +55,8 @@ impl Remote {
             credential,
             claimed: NodeId(0),
             reads_v2: false,
+            serial: None,
+            denial: None,
         }
     }
 }
@@ -128,16 +134,29 @@ impl Guard {
         is_handshake: bool,
         received: &Received<'_>,
     ) -> Verdict {
-        match &remote.credential {
-            Credential::Accepted(Principal::Anonymous) => Verdict::Allow,
-            _ if self.is_revoked => self.send_elsewhere(),
+        if let Credential::Accepted(Principal::User(name)) = &remote.credential
+            && let Some(serial) = self.policy.serial(name)
+            && *remote.serial.get_or_insert(serial) != serial
+        {
+            // Not a denial: a new connection shows whether the certificate is still valid.
+            return self.refused(RefusedReason::Stopping.code(), "the user was created again");
+        }
+        let checked = match &remote.credential {
+            Credential::Accepted(Principal::Anonymous) => return Verdict::Allow,
+            _ if self.is_revoked => return self.send_elsewhere(),
             _ if is_handshake => self.check_handshake(remote, received),
             Credential::Accepted(node @ Principal::Node(_)) => self.admit(node),
-            Credential::Accepted(user) => self.check_request(user, remote.reads_v2, received),
+            Credential::Accepted(user) => {
+                return self.check_request(user, remote.reads_v2, received, &mut remote.denial);
+            }
             Credential::Plaintext | Credential::NoCertificate => {
                 self.check_handshake(remote, received)
             }
-        }
+        };
+        checked.map_or_else(
+            |it| self.close(remote.denial.insert(it)),
+            |()| Verdict::Allow,
+        )
     }
 
     /// Not a denial, so that the client tries its other endpoints.
@@ -148,15 +167,15 @@ impl Guard {
         self.refused(RefusedReason::Stopping.code(), &detail)
     }
 
-    /// Closes the connection of a principal without any right.
+    /// Denies a principal without any right.
     #[inline]
-    fn admit(&self, principal: &Principal) -> Verdict {
+    fn admit(&self, principal: &Principal) -> Result<(), String> {
         let checked = self.policy.check(principal, Need::Status);
-        checked.map_or_else(|it| self.close(&it.to_string()), |()| Verdict::Allow)
+        checked.map_err(|it| it.to_string())
     }
 
     /// A peer is checked at both frames of its handshake, since the topology may change in between.
-    fn check_handshake(&self, remote: &mut Remote, received: &Received<'_>) -> Verdict {
+    fn check_handshake(&self, remote: &mut Remote, received: &Received<'_>) -> Result<(), String> {
         if let Received::V1(frame) = received
             && let Ok(Message::Hello(hello)) = frame.message()
         {
@@ -172,14 +191,20 @@ impl Guard {
             Credential::NoCertificate => "the client presented no certificate with a valid common name".into(),
             Credential::Accepted(principal) if !is_peer => return self.admit(principal),
             Credential::Accepted(principal) => match (principal, self.topology.nodes.get(&remote.claimed)) {
-                (Principal::Node(name), node) if node.is_none_or(|it| it.name == *name) => return Verdict::Allow,
+                (Principal::Node(name), node) if node.is_none_or(|it| it.name == *name) => return Ok(()),
                 _ => format!("the caller claims to be node {}, but its certificate is for {principal}", self.topology.name_of(remote.claimed)),
             },
         };
-        self.close(&format!("{DENIED_PREFIX}{problem}"))
+        Err(format!("{DENIED_PREFIX}{problem}"))
     }
 
-    fn check_request(&self, user: &Principal, reads_v2: bool, received: &Received<'_>) -> Verdict {
+    fn check_request(
+        &self,
+        user: &Principal,
+        reads_v2: bool,
+        received: &Received<'_>,
+        denial: &mut Option<String>,
+    ) -> Verdict {
         let (rule, message) = match received {
             // The control thread explains its denials, and leaves the connection open.
             Received::V2(v2::Message::Call(_)) => return Verdict::Allow,
@@ -220,6 +245,7 @@ impl Guard {
         let Err(refusal) = self.policy.check(user, need) else {
             return Verdict::Allow;
         };
+        *denial = matches!(failure, Failure::Denied).then(|| refusal.reason.clone());
         let is_readable = reads_v2 || !matches!(failure, Failure::Denied);
         let reply = message
             .filter(|_| is_readable)

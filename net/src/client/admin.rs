@@ -212,6 +212,7 @@ impl Client {
             change: change.clone().with_settings(<_>::default()),
             if_version,
             on_behalf_of: self.on_behalf_of.as_deref().map(String::from),
+            kafka_client: None,
         };
         let accepted: Accepted = self.shared().calls.call(request, CHANGE_TIME).await?;
         // The change has committed, whether or not this client has caught up.

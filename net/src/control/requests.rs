@@ -104,6 +104,10 @@ impl Control {
                 let users = self.catalog().policy().users_seen_by(&principal);
                 encode(&Vec::from_iter(users.into_iter().map(UserReply::from)))
             }
+            Request::AclsAndQuotas => {
+                self.catch_up().await?;
+                encode(&self.catalog().policy().rules_seen_by(&principal))
+            }
             Request::Revision => {
                 self.catch_up().await?;
                 encode(&self.revision())

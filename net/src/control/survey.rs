@@ -207,6 +207,7 @@ impl Control {
                 | Change::Grant { .. }
                 | Change::Revoke { .. }
                 | Change::SetPassword { .. }
+                | Change::Access(_)
                 | Change::DeleteUser(_),
             ) => nodes.clear(),
             Some(Change::Register { name, address, .. }) => {

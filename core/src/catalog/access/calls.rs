@@ -1,6 +1,7 @@
-//! What each catalog request needs. The matches have no catch-all, so a new request needs a rule.
+//! What each catalog request needs. The matches for grants have no catch-all, so a new request needs a rule.
 
-use super::{Need, Policy, Principal, Resource, Right};
+use super::acl::{self, CLUSTER_NAME, Kind};
+use super::{AccessChange, Need, Policy, Principal, Resource, Right};
 use crate::catalog::call::{Local, Request};
 use crate::catalog::{Change, Operation, OperationState, Overview, Refusal};
 use crate::lease::Command;
@@ -11,10 +12,15 @@ impl Policy {
         let principal = match request {
             Request::Apply {
                 on_behalf_of: Some(user),
+                change,
                 ..
             } => {
                 self.check(&sender, Need::Node)?;
-                Principal::User(user.clone())
+                let user = Principal::User(user.clone());
+                if self.permits_change(&user, change) {
+                    return Ok(user);
+                }
+                user
             }
             _ => sender,
         };
@@ -23,6 +29,45 @@ impl Policy {
             self.check(&principal, need)?;
         }
         Ok(principal)
+    }
+
+    /// Whether ACLs allow a change that a Kafka listener makes for its client.
+    fn permits_change(&self, user: &Principal, change: &Change) -> bool {
+        use acl::Operation::{Alter, AlterConfigs, Create, Delete};
+        let on_cluster =
+            |operation| self.permits_by_acl(user, operation, Kind::Cluster, CLUSTER_NAME);
+        let on_topic =
+            |operation, topic: &str| self.permits_by_acl(user, operation, Kind::Topic, topic);
+        let on_partitions = |logs: &[String], test: &dyn Fn(&str, u32) -> bool| {
+            let passes = |log: &String| {
+                log.rsplit_once('-')
+                    .is_some_and(|(topic, index)| index.parse().is_ok_and(|it| test(topic, it)))
+            };
+            !logs.is_empty() && logs.iter().all(passes)
+        };
+        match change {
+            Change::CreateLogs(logs, _)
+            | Change::CreateTopic(logs, ..)
+            | Change::CreateAssigned(logs, ..) => on_partitions(logs, &|topic, index| {
+                on_topic(Create, topic) || on_cluster(Create) || index > 0 && on_topic(Alter, topic)
+            }),
+            Change::AlterLogs(logs, _) | Change::AlterTopic(logs, ..) => {
+                on_partitions(logs, &|topic, _| on_topic(AlterConfigs, topic))
+            }
+            Change::DeleteLogs(logs) => on_partitions(logs, &|topic, _| {
+                on_topic(Delete, topic) || on_cluster(Delete)
+            }),
+            Change::Reassign(_) => on_cluster(Alter),
+            Change::LimitMoveRate(_) => on_cluster(AlterConfigs),
+            Change::Access(changes) if !changes.is_empty() => changes.iter().all(|it| match it {
+                AccessChange::AddAcl(_) | AccessChange::RemoveAcl(_) => on_cluster(Alter),
+                AccessChange::SetVerifier { is_delegated, .. } => {
+                    *is_delegated && on_cluster(Alter)
+                }
+                AccessChange::SetQuota { .. } => on_cluster(AlterConfigs),
+            }),
+            _ => false,
+        }
     }
 
     /// Checks that a principal may see an operation: it runs, or is the principal's own.
@@ -50,7 +95,7 @@ impl Policy {
 
 fn request_needs(request: &Request) -> Vec<Need<'_>> {
     match request {
-        // The answers of the last five are filtered.
+        // The answers of the last six are filtered.
         Request::Revision
         | Request::Stamp
         | Request::Sizes
@@ -60,6 +105,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
         | Request::Operation(_)
         | Request::Leases
         | Request::LeasesWithPrefix(_)
+        | Request::AclsAndQuotas
         | Request::Users => vec![Need::Status],
         Request::Plan(Some(change)) | Request::Apply { change, .. } => change_needs(change),
         Request::BalanceLeaders => vec![Need::Admin],
@@ -117,6 +163,7 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         | Change::Grant { .. }
         | Change::Revoke { .. }
         | Change::SetPassword { .. }
+        | Change::Access(_)
         | Change::DeleteUser(_) => vec![Need::Admin],
         Change::ReplaceDead(_) => vec![Need::Node],
     }

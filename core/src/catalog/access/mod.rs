@@ -1,23 +1,30 @@
-//! Users and their grants, and what each catalog request needs. The rules for frames are in
+//! Users with their grants, ACLs and quotas, and what each catalog request needs. The rules for frames are in
 //! [`router::guard`](crate::router::guard).
 
+pub mod acl;
 mod calls;
+pub(super) mod change;
 mod grant;
+mod quota;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use self::acl::{Acl, Acls};
+pub use self::change::AccessChange;
 pub use self::grant::{Grant, Resource, Right};
+pub use self::quota::{Direction, Entity, Quota, QuotaRule, Selector};
 use super::{Check, Refusal};
 pub use crate::frame::greeting::DENIED_PREFIX;
 pub use crate::lease::KAFKA_LEASE_PREFIX;
 use crate::limits::LOG_NAME_SIZE_MAX;
-use crate::topology::CATALOG_NAME;
 pub use crate::topology::KAFKA_GROUPS_LOG;
+use crate::topology::{CATALOG_NAME, is_default};
 
 /// Users of a cluster. Every node keeps them in memory.
 pub const USER_COUNT_MAX: usize = 4096;
@@ -30,6 +37,10 @@ pub const FIRST_ADMIN: &str = "admin";
 /// Follows the node's name where its certificate is denied.
 #[doc(hidden)]
 pub const REMOVED: &str = "was removed from the cluster";
+/// Kafka's name for [`Principal::Anonymous`].
+pub const ANONYMOUS: &str = "ANONYMOUS";
+/// Precedes the subject of an OAuth token. Without it, the provider's subject `admin` would own the cluster.
+pub const TOKEN_USER_PREFIX: &str = "oauth:";
 /// Marks a node in the history.
 const NODE_PREFIX: &str = "node:";
 
@@ -103,6 +114,15 @@ pub struct User {
     pub(super) grants: BTreeSet<Grant>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) verifiers: Vec<Verifier>,
+    /// This field and the following ones are set from level 3 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    acls: Arc<Acls>,
+    /// The mechanisms whose passwords a delegate has set.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) delegated: BTreeSet<String>,
+    /// See [`Policy::serial`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) serial: u64,
 }
 
 /// A user as clients see it.
@@ -144,7 +164,7 @@ impl From<UserReply> for UserView {
     }
 }
 
-/// All users, and the nodes whose certificates are revoked.
+/// All users and quotas, and the nodes whose certificates are revoked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     #[serde(rename = "policy", default = "first_users")]
@@ -154,6 +174,11 @@ pub struct Policy {
     /// wherever the catalog lags.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) removed_nodes: BTreeSet<String>,
+    /// Sorted by entity and direction.
+    #[serde(default, skip_serializing_if = "is_default")]
+    quotas: Arc<Vec<QuotaRule>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) last_serial: u64,
 }
 
 impl Default for Policy {
@@ -161,6 +186,8 @@ impl Default for Policy {
         Self {
             users: first_users(),
             removed_nodes: BTreeSet::new(),
+            quotas: Arc::default(),
+            last_serial: 0,
         }
     }
 }
@@ -168,7 +195,7 @@ impl Default for Policy {
 fn first_users() -> BTreeMap<String, User> {
     let admin = User {
         grants: [Grant::cluster(Right::Admin)].into(),
-        verifiers: Vec::new(),
+        ..User::default()
     };
     [(FIRST_ADMIN.to_owned(), admin)].into()
 }
@@ -196,6 +223,13 @@ fn is_internal(resource: Resource, name: &str) -> bool {
 }
 
 impl User {
+    pub(super) fn new(serial: u64) -> Self {
+        Self {
+            serial,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn is_admin(&self) -> bool {
         self.grants.contains(&Grant::cluster(Right::Admin))
     }
@@ -248,6 +282,10 @@ impl Policy {
             format!("ask an administrator to run 'ringwood user grant {user} {words}'")
         };
         let (reason, fix) = match need {
+            Need::Status if self.permits_login(principal) => (
+                "has no grants, and ACLs apply only on the Kafka port".into(),
+                ask("RIGHT --logs PREFIX"),
+            ),
             Need::Status => ("has no grants".into(), ask("RIGHT --logs PREFIX")),
             Need::On(_, resource, name) if is_internal(resource, name) => (
                 format!("may not use the internal {resource} {name:.LOG_NAME_SIZE_MAX$}"),
@@ -278,6 +316,40 @@ impl Policy {
     pub fn verifier(&self, user: &str, mechanism: &str) -> Option<&Verifier> {
         let mut verifiers = self.users.get(user)?.verifiers.iter();
         verifiers.find(|it| it.mechanism == mechanism)
+    }
+
+    /// The names of all users.
+    pub fn user_names(&self) -> impl Iterator<Item = &str> {
+        self.users.keys().map(String::as_str)
+    }
+
+    /// A number that changes when a user is created again, or loses a password that a delegate has set.
+    /// Connections that logged in under another number must end.
+    #[must_use]
+    pub fn serial(&self, user: &str) -> Option<u64> {
+        Some(self.users.get(user)?.serial)
+    }
+
+    /// All ACLs and quotas for an administrator, and otherwise those that name no other user.
+    #[must_use]
+    pub fn rules_seen_by(&self, principal: &Principal) -> (Vec<Acl>, Vec<QuotaRule>) {
+        let own = principal
+            .author()
+            .filter(|_| !self.allows(principal, Need::Admin));
+        let is_seen =
+            |user: &str| user == acl::WILDCARD || own.as_ref().is_none_or(|it| it == user);
+        let acls = self
+            .user_names()
+            .filter(|it| is_seen(it))
+            .flat_map(|it| self.acls(Some(it)));
+        let quotas = self
+            .quotas
+            .iter()
+            .filter(|it| it.entity.user.name().is_none_or(is_seen));
+        (
+            acls.map(|it| it.owned()).collect(),
+            quotas.cloned().collect(),
+        )
     }
 
     /// All users for an administrator, and otherwise only the principal itself.

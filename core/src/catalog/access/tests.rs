@@ -1,5 +1,7 @@
 //! Every request kind for every role. A kind that is missing from these tables fails a test.
 
+mod kafka;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -366,6 +368,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("upgrade"), ADMINS),
         (json!({"grant": {"user": "u", "grants": []}}), ADMINS),
         (json!({"revoke": {"user": "u", "grants": []}}), ADMINS),
+        (json!({"access": []}), ADMINS),
         (json!({"delete_user": "u"}), ADMINS),
         (
             json!({"set_password": {"user": "u", "verifiers": []}}),
@@ -408,6 +411,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("balance_leaders"), ADMINS),
         (json!("leases"), KNOWN),
         (json!({"leases_with_prefix": "app"}), KNOWN),
+        (json!("acls_and_quotas"), KNOWN),
         (json!("users"), KNOWN),
         (watch("app"), "reader appender owner all admin node"),
         (watch("kafka/coordinator"), ADMINS),
@@ -531,7 +535,7 @@ fn a_valid_grant_covers_its_prefix_and_no_internal_name() {
             assert!(!prefix.contains(['*', '\n']));
             let user = User {
                 grants: [grant].into(),
-                verifiers: Vec::new(),
+                ..User::default()
             };
             let is_internal = match resource {
                 Resource::Log => ["@catalog", "__kafka_groups"].contains(&&*name),

@@ -85,6 +85,7 @@ impl Catalog {
             Change::Revoke { user, grants } => planner.revoke(user, grants),
             Change::SetPassword { user, verifiers } => planner.set_password(user, verifiers),
             Change::DeleteUser(user) => planner.delete_user(user),
+            Change::Access(changes) => planner.change_access(changes),
             Change::Upgrade => match planner.upgrade()? {
                 Some(edit) => Ok(edit),
                 None => return Ok((planner.plan, None)),

@@ -1,16 +1,13 @@
 //! Plans changes to users.
 
 use super::Planner;
+use crate::catalog::access::change::{check_password, check_user_name};
 use crate::catalog::access::{
-    GRANT_COUNT_MAX, Grant, Need, Resource, USER_COUNT_MAX, USER_NAME_SIZE_MAX, User, Verifier,
-    is_valid_user_name,
+    AccessChange, GRANT_COUNT_MAX, Grant, Need, Resource, USER_COUNT_MAX, User, Verifier,
 };
 use crate::catalog::change::listed;
 use crate::catalog::{Check, Edit, Refusal};
-
-/// Bytes in each field of a verifier: a SHA-512 digest.
-const VERIFIER_FIELD_SIZE_MAX: usize = 64;
-const VERIFIER_COUNT_MAX: usize = 2;
+use crate::topology::Level;
 
 fn described(grants: &[Grant]) -> String {
     listed(grants.iter().map(Grant::to_string))
@@ -30,6 +27,17 @@ impl Planner<'_> {
             self.catalog.require_level_2("grants on transactions")?;
         }
         let mut user = self.existing_or_new(name)?;
+        if !user.delegated.is_empty() {
+            return Err(Refusal::new(
+                Check::Invalid,
+                format!(
+                    "the password of {name} was set by a user who is not an administrator, and who would gain the grant"
+                ),
+                format!(
+                    "first replace or remove it with 'ringwood user password {name}', or use an ACL"
+                ),
+            ));
+        }
         user.grants.extend(grants.iter().cloned());
         if user.grants.len() > GRANT_COUNT_MAX {
             let reason = format!(
@@ -74,30 +82,15 @@ impl Planner<'_> {
         name: &str,
         verifiers: &[Verifier],
     ) -> Result<Edit, Refusal> {
-        let is_valid = |it: &Verifier| {
-            let fields = [
-                it.mechanism.as_bytes(),
-                &it.salt,
-                &it.stored_key,
-                &it.server_key,
-            ];
-            it.iterations > 0
-                && fields
-                    .iter()
-                    .all(|it| (1..=VERIFIER_FIELD_SIZE_MAX).contains(&it.len()))
-        };
-        if verifiers.len() > VERIFIER_COUNT_MAX || !verifiers.iter().all(is_valid) {
-            return Err(Refusal::new(
-                Check::Invalid,
-                "the password verifier is malformed",
-                "use 'ringwood user password'",
-            ));
-        }
+        check_password(name, verifiers)?;
         let (mut user, verb) = match verifiers {
             [] => (self.existing(name)?, "remove"),
             _ => (self.existing_or_new(name)?, "set"),
         };
         user.verifiers = verifiers.to_vec();
+        if !std::mem::take(&mut user.delegated).is_empty() {
+            user.serial = self.catalog.policy.last_serial + 1;
+        }
         self.plan.summary = format!("{verb} the password of {name}");
         self.set_user(name, Some(user))
     }
@@ -106,6 +99,15 @@ impl Planner<'_> {
         self.existing(name)?;
         self.plan.summary = format!("delete user {name}");
         self.set_user(name, None)
+    }
+
+    pub(super) fn change_access(&mut self, changes: &[AccessChange]) -> Result<Edit, Refusal> {
+        self.catalog
+            .require_level(Level::V3, "ACLs, quotas and passwords from Kafka clients")?;
+        self.catalog.policy.check_changes(changes)?;
+        self.plan.summary = listed(changes.iter().map(AccessChange::to_string));
+        self.step("store the change in the catalog; it also applies to open connections");
+        Ok(Edit::Access(changes.to_vec()))
     }
 
     fn existing(&self, name: &str) -> Result<User, Refusal> {
@@ -128,16 +130,7 @@ impl Planner<'_> {
         if let Ok(user) = self.existing(name) {
             return Ok(user);
         }
-        if !is_valid_user_name(name) {
-            let fix = format!(
-                "use 1 to {USER_NAME_SIZE_MAX} bytes of printable text that does not start with 'node:'"
-            );
-            return Err(Refusal::new(
-                Check::Invalid,
-                format!("{:?} is not a valid user name", format!("{name:.128}")),
-                fix,
-            ));
-        }
+        check_user_name(name)?;
         if self.catalog.policy.users.len() >= USER_COUNT_MAX {
             let reason = format!("the cluster has {USER_COUNT_MAX} users, which is the limit");
             return Err(Refusal::new(
@@ -147,7 +140,10 @@ impl Planner<'_> {
             ));
         }
         self.step(format!("create user {name}"));
-        Ok(User::default())
+        Ok(match self.catalog.topology.level >= Level::V3 {
+            true => User::new(self.catalog.policy.last_serial + 1),
+            false => User::default(),
+        })
     }
 
     fn set_user(&mut self, name: &str, user: Option<User>) -> Result<Edit, Refusal> {
