@@ -14,6 +14,8 @@ use crate::client::{Client, FetchError, StoredMessage};
 
 /// After this many, a scan returns what it has found, and the next one continues the search.
 const FETCH_COUNT_MAX: usize = 64;
+/// The most fetches in one step of a backward scan that filters.
+const STEP_FETCH_COUNT_MAX: usize = 8;
 
 /// Records with their offsets, and the offset at which the next fetch continues.
 type Fetched<R> = Result<(Vec<(u64, R)>, u64), FetchError>;
@@ -130,6 +132,7 @@ async fn forward<R, T, F: Future<Output = Fetched<R>>>(
 
 /// Fetches only go forward, so this guesses where one must begin to reach the records found so far.
 /// The distance doubles while fetches reach them, and is bisected after one that does not.
+/// A filter has to read most records anyway, so then a step may take several fetches.
 async fn backward<R, T, F: Future<Output = Fetched<R>>>(
     range: Range<u64>,
     count: usize,
@@ -139,25 +142,32 @@ async fn backward<R, T, F: Future<Output = Fetched<R>>>(
 ) -> Result<Scan<T>, FetchError> {
     let (mut records, mut start) = (Vec::new(), range.end);
     let (mut distance, mut fell_short_at) = (count as u64, None);
-    for _ in 0..FETCH_COUNT_MAX {
-        if start <= range.start || records.len() == count {
-            break;
-        }
+    let mut fetches_left = FETCH_COUNT_MAX;
+    while fetches_left > 0 && start > range.start && records.len() < count {
         let from = match fell_short_at.filter(|it| *it < start) {
             Some(offset) => start.midpoint(offset),
             None => start.saturating_sub(distance).max(range.start),
         };
-        let (mut fetched, end) = fetch(from).await?;
+        let (mut fetched, mut end, mut seen, mut fetch_count) = (Vec::new(), from, 0, 0);
+        while end < start && fetch_count < STEP_FETCH_COUNT_MAX.min(fetches_left) {
+            let (mut page, next) = fetch(end).await?;
+            page.retain(|it| it.0 < start);
+            (end, seen, fetch_count) = (next, seen + page.len(), fetch_count + 1);
+            fetched.extend(page.into_iter().filter(&is_wanted));
+            if fetched.len() == seen {
+                break;
+            }
+        }
+        fetches_left -= fetch_count;
         if end < start {
             fell_short_at = Some(end);
             continue;
         }
-        fetched.retain(|it| it.0 < start);
-        distance = (start - from).saturating_mul(2);
-        if !fetched.is_empty() {
+        let may_double = 2 * fetch_count < STEP_FETCH_COUNT_MAX;
+        distance = (start - from).saturating_mul(if may_double { 2 } else { 1 });
+        if seen > 0 {
             fell_short_at = None;
         }
-        fetched.retain(&is_wanted);
         let surplus = fetched.len().saturating_sub(count - records.len());
         start = if surplus > 0 {
             fetched[surplus].0
@@ -177,6 +187,16 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_backward_search_wastes_few_fetches() {
+        let fetch = |from: u64| {
+            let end = (from + 1).next_multiple_of(1000);
+            std::future::ready(Ok(((from..end).map(|it| (it, ())).collect(), end)))
+        };
+        let scan = backward(0..1_000_000, 25, fetch, |_| false, |_| ()).await;
+        assert!(scan.unwrap().offsets.count() > 1000 * FETCH_COUNT_MAX / 2);
+    }
 
     #[tokio::test]
     async fn paging_in_either_direction_finds_each_record_once() {
