@@ -130,13 +130,15 @@ def serve(stack: ExitStack, home: Path, brokers: list[str], commands: list[list[
 
 
 def start_ringwood(stack: ExitStack, home: Path, port: int, binary: str, shards: int, flags: list[str]) -> Cluster:
+    """In `flags`, {node} stands for the number of the node."""
     brokers, commands = addresses(port), []
     voters = ",".join(f"n{number}={it}" for number, it in enumerate(addresses(port + 3)))
     for number, broker in enumerate(brokers):
         folder = f"{home}/ringwood-{number}"
         identity = f"--cluster=compare --node=n{number} --voters={voters} --logs=unused --shards={shards}"
         run([binary, "init", folder, *identity.split()])
-        commands.append([binary, "serve", folder, f"--kafka={broker}", "--kafka-initial-rebalance-delay=0", *flags])
+        own = [it.replace("{node}", str(number)) for it in flags]
+        commands.append([binary, "serve", folder, f"--kafka={broker}", "--kafka-initial-rebalance-delay=0", *own])
     return serve(stack, home, brokers, commands)
 
 
