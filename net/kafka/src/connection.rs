@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, BrokerId};
 use kafka_protocol::protocol::StrBytes;
+use ringwood_core::catalog::access::Direction;
 use ringwood_net::security::{Principal, handshake_failure};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
@@ -30,6 +31,7 @@ use crate::port::{Method, Port};
 use crate::produce::{Producer, Submitted};
 use crate::stalls::Announced;
 use crate::survey::broker_id;
+use crate::throttle::{HEAD_SIZE, Metered, classify};
 use crate::wire::reader::Reader;
 use crate::wire::request::{self, Header, Query, Request};
 use crate::wire::slices::Slices;
@@ -63,6 +65,7 @@ struct Connection<'a> {
 /// A request that waits for its turn.
 struct Queued<'a> {
     received_at: Instant,
+    metered: Option<Metered>,
     header: Header,
     work: Work,
     owner: Owner,
@@ -206,11 +209,24 @@ impl Connection<'_> {
                 return self
                     .refuse("the request exceeds 32 MiB, or is not a plaintext Kafka request");
             }
+            let owner = login.owner().unwrap_or(Owner::Anonymous);
+            let head = &mut [0; HEAD_SIZE][..size.min(HEAD_SIZE)];
+            self.transfer(&owner, 0, reader.read_exact(head)).await?;
+            let mut metered = None;
+            if let Some((direction, client)) = classify(head).filter(|_| !is_token) {
+                metered = broker
+                    .meter(direction, login.user(broker)?, &client, size)
+                    .await;
+                if direction == Direction::Produce
+                    && metered.as_ref().is_some_and(|it| it.is_overdue)
+                {
+                    return self.refuse("a Produce request has waited 60 s for its quota");
+                }
+            }
             let reserved = if is_token { size.min(ALLOWANCE) } else { size };
             let mut memory = self.reserve(reserved, login.owner().as_ref()).await?;
-            let owner = login.owner().unwrap_or(Owner::Anonymous);
             let bytes = self
-                .transfer(&owner, size, read_exact(&mut reader, size))
+                .transfer(&owner, size, read_exact(head.chain(&mut reader), size))
                 .await?;
             let received_at = Instant::now();
             let (header, mut body) =
@@ -245,6 +261,7 @@ impl Connection<'_> {
                 _ => Work::Query(body, login.user(broker)?.clone()),
             };
             let queued = Queued {
+                metered,
                 received_at,
                 header,
                 work,
@@ -314,6 +331,7 @@ impl Connection<'_> {
                 true = Announced::has_stalled(announced.take()) => return None,
             };
             let Queued {
+                metered,
                 received_at,
                 header,
                 work,
@@ -341,6 +359,9 @@ impl Connection<'_> {
                     let mut response = Box::pin(submitted.finish(self.broker)).await;
                     (response.node_endpoints)
                         .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
+                    response.throttle_time_ms = metered.map_or(0, |it| {
+                        self.broker.throttle_time(&it, &owner, &header.client)
+                    });
                     if !wants_reply {
                         header.error.note(&response);
                         count();
@@ -366,7 +387,8 @@ impl Connection<'_> {
                     }
                     drop((body, memory));
                     announced = Announced::on_query(self.broker, &query);
-                    let answer = self.answer(&header, query, &user, &mut fetcher, &mut charge);
+                    let answer =
+                        self.answer(&header, query, &user, metered, &mut fetcher, &mut charge);
                     tokio::select! {
                         biased;
                         _ = &mut disconnected, if is_change(header.key) => return None,
@@ -390,6 +412,7 @@ impl Connection<'_> {
         header: &Header,
         query: Query,
         user: &User,
+        metered: Option<Metered>,
         fetcher: &mut Fetcher,
         charge: &mut Charge,
     ) -> Option<Slices> {
@@ -404,11 +427,23 @@ impl Connection<'_> {
         if !self.broker.survey.is_everywhere(&self.port.name) {
             (request.follows_leaders, request.rack) = (false, String::new());
         }
+        if let Some(metered) = &metered {
+            if metered.is_overdue {
+                (request.topics, request.wait) = (Vec::new(), Duration::ZERO);
+            }
+            request.size_max = request.size_max.min(metered.fetch_size_max());
+            request.size_min = request.size_min.min(request.size_max);
+        }
         let mut records = self.broker.memory.records.charge(&user.owner, 0);
         let (mut response, slices) = (self.broker)
             .fetch_with_view(fetcher, user, request, &mut records)
             .await;
         *charge = records;
+        if let Some(mut metered) = metered {
+            metered.charge(slices.iter().map(Slices::len).sum());
+            response.throttle_time_ms =
+                (self.broker).throttle_time(&metered, &user.owner, &header.client);
+        }
         (response.node_endpoints)
             .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
         wire::fetch::encode(header, &response, slices)

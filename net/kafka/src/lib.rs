@@ -19,7 +19,7 @@
 //! | `threads`, `route` | which thread serves a connection or request |
 //! | `connection`, `dispatch` | framing, the order of replies, and the handler of each request |
 //! | `stalls` | wakes a producer that waits for a former coordinator |
-//! | `memory` | the memory budget |
+//! | `memory`, `throttle` | the memory budget, and quotas |
 //! | `requests` | metrics by kind of request |
 //! | `login`, `scram`, `access` | TLS, SASL and grants |
 //! | `names`, `survey`, `metadata` | topics as logs; brokers and leaders |
@@ -62,6 +62,7 @@ mod stalls;
 mod survey;
 mod tails;
 mod threads;
+mod throttle;
 #[doc(hidden)]
 pub mod topic;
 mod topics;
@@ -190,6 +191,11 @@ pub struct Counters {
     pub oldest_transaction_age: AtomicU64,
     /// The connections that were closed at once, because the node had its most.
     pub refused_connections: AtomicU64,
+    /// The Produce and the Fetch responses that have a throttle time, and its sums.
+    pub throttled: [AtomicU64; 2],
+    pub throttle_millis: [AtomicU64; 2],
+    /// The connections whose next request waits for its quota.
+    pub throttled_connections: AtomicU64,
     /// The open connections of each port.
     pub connections: BTreeMap<String, AtomicU64>,
     /// SASL logins, by the number of their [`Method`].
@@ -237,6 +243,7 @@ struct Common {
     /// The causes that were logged recently, and when.
     reported: Mutex<BTreeMap<String, Instant>>,
     memory: memory::Budget,
+    throttle: throttle::Throttle,
     /// One user may have half of the connections.
     connections: Arc<memory::Pool>,
     /// Counts DeleteTopics requests. After one, a thread's client may know a name's former log.
@@ -481,6 +488,7 @@ impl ListenerBuilder {
             notifier: node.notifier(),
             reported: Mutex::default(),
             memory,
+            throttle: throttle::Throttle::default(),
             connections: memory::Pool::new(CONNECTION_COUNT_MAX, CONNECTION_COUNT_MAX / 2),
             deletions: AtomicU64::new(0),
             starts: Mutex::default(),

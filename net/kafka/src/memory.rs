@@ -84,7 +84,7 @@ impl Budget {
 }
 
 /// Who is charged.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Owner {
     /// Plaintext clients cannot be told apart, so only the pool's total limits them.
     Anonymous,

@@ -17,6 +17,7 @@ mod produce;
 mod programs;
 pub(crate) mod python;
 pub(crate) mod raw;
+mod throttle;
 mod topics;
 mod transactions;
 

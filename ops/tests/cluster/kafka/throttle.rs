@@ -1,0 +1,80 @@
+//! The enforcement of quotas. Unit tests check the rates on a virtual clock.
+
+use std::time::{Duration, Instant};
+
+use kafka_protocol::messages::{FetchRequest, MetadataRequest};
+use ringwood_core::catalog::Change;
+use ringwood_core::catalog::access::{AccessChange, Direction, Entity, Selector};
+
+use super::Brokers;
+use super::raw::{fetch, produce, record, records};
+use crate::nodes::{eventually, unused_address};
+use crate::web::scrape;
+
+#[tokio::test]
+async fn a_debt_holds_back_all_connections_of_a_client_until_its_quota_is_raised_or_removed() {
+    let http = unused_address();
+    let brokers = Brokers::start(1, &format!("--http {http}"));
+    let metric = |name: &str| scrape(&http)[&format!("kafka_{name}")];
+    let admin = brokers.fleet.client().await;
+    let set = async |id: &str, direction, rate| {
+        let entity = Entity {
+            user: Selector::Absent,
+            client: Selector::Named(id.into()),
+        };
+        let change = AccessChange::SetQuota {
+            entity,
+            direction,
+            rate,
+        };
+        admin.apply(&Change::Access(vec![change])).await.unwrap();
+    };
+    // They are on different threads.
+    let [mut first, mut second] = [(); 2].map(|()| brokers.connect("n1"));
+    first.create("t", 1, 1, &[]);
+    let write = produce("t", 0, record(vec![0; 100_000]));
+    set("other", Direction::Produce, Some(1)).await;
+    assert_eq!(first.call(9, &write).throttle_time_ms, 0);
+
+    // A client that ignores its throttle times gains nothing.
+    set("test", Direction::Produce, Some(500_000)).await;
+    let start = Instant::now();
+    (0..11).for_each(|_| drop(brokers.connect("n1").call(9, &write)));
+    assert!(start.elapsed() >= Duration::from_secs(1));
+
+    for release in [Some(1 << 30), None] {
+        set("test", Direction::Produce, Some(1 << 30)).await;
+        first.call(9, &write);
+        // This leaves a debt of 5,000 s.
+        set("test", Direction::Produce, Some(20)).await;
+        assert_eq!(first.call(9, &write).throttle_time_ms, 5000);
+        first.call(9, &MetadataRequest::default());
+        for raw in [&mut first, &mut second] {
+            raw.send(9, &produce("t", 0, record(vec![0; 10_000])));
+        }
+        eventually("both wait, and hold no memory", || {
+            metric("throttled_connections") == 2.0
+                && metric("memory_bytes{for=\"requests\"}") == 0.0
+        });
+        set("test", Direction::Produce, release).await;
+        assert_eq!(
+            [first.produced(), second.produced()].map(|it| it.error_code),
+            [0, 0]
+        );
+    }
+    assert!(metric("throttle_seconds_total{direction=\"produce\"}") >= 10.0);
+
+    set("test", Direction::Fetch, Some(20)).await;
+    let read = fetch("t", &[0], 1 << 20);
+    let response = first.call(12, &read);
+    assert_eq!(records(&response.responses[0].partitions[0]).len(), 1);
+    assert_eq!(response.throttle_time_ms, 5000);
+    let response = second.call(12, &read);
+    assert!(response.responses.is_empty() && response.throttle_time_ms == 5000);
+    assert_eq!(metric("throttled_requests_total{direction=\"fetch\"}"), 2.0);
+    first.send(12, &read);
+    eventually("it waits", || metric("throttled_connections") == 1.0);
+    set("test", Direction::Fetch, None).await;
+    let response = first.receive::<FetchRequest>(12).unwrap();
+    assert!(!response.responses.is_empty() && response.throttle_time_ms == 0);
+}
