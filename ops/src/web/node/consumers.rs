@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::extract::{Query, State};
 use axum::{Extension, Json};
 use ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
+use ringwood_core::catalog::access::acl::{Kind, Operation};
 use ringwood_kafka::{ConsumerGroup, PartitionOffset};
 use ringwood_net::client::Client;
 use ringwood_net::security::{Principal, Resource, Right};
@@ -46,10 +47,12 @@ pub(super) async fn lags(context: &Context, principal: &Principal) -> Option<Lag
         return None;
     }
     let all = context.lags.value_if_ready().await?;
+    let policy = context.security.policy();
     let sees_group =
         |it: &str| (context.security).allows(principal, Right::Read, Resource::Group, it);
-    let sees =
-        |it: &[String]| sees_group(&it[0]) && context.allows_topic(principal, Right::Read, &it[1]);
+    let sees = |it: &[String]| {
+        sees_group(&it[0]) && policy.permits(principal, Operation::Describe, Kind::Topic, &it[1])
+    };
     let groups = all.groups.iter().filter(|it| sees_group(&it.0));
     let topics = all.topics.iter().filter(|it| sees(&it.0));
     let partitions = all.partitions.iter().filter(|it| sees(&it.0));
