@@ -17,7 +17,7 @@ import sys
 import tempfile
 import time
 from concurrent.futures import Executor, ProcessPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from http.client import HTTPSConnection
 from pathlib import Path
@@ -29,7 +29,7 @@ from commits import text
 PRODUCE, CREATE_ACLS, ALTER_CLIENT_QUOTAS = 0, 30, 49
 TOPIC, LITERAL, WRITE, ALLOW = 2, 3, 4, 3
 QUOTA = 1 << 20
-QUIET_RATE = 300
+QUIET_RATE = 200
 PIPELINE = 16
 # The time in which the noisy user spends what it has saved up.
 LEAD_S = 0.5
@@ -119,8 +119,13 @@ class Connection:
 def start(stack: ExitStack, site: Site) -> Cluster:
     home = site.certs.with_name(str(site.port))
     home.mkdir()
-    flags = [f"--tls-cert={site.certs}/n{{node}}.crt", f"--http=127.0.1.1{{node}}:{site.port}"]
+    flags = ["--spin=never", f"--tls-cert={site.certs}/n{{node}}.crt", f"--http=127.0.1.1{{node}}:{site.port}"]
     cluster = start_ringwood(stack, home, site.port, site.binary, 1, flags)
+    for _ in range(60):
+        time.sleep(0.5)
+        with suppress(Failure):
+            site.command("status")
+            break
     site.command("topic create t --partitions 3")
     site.command("topic create loud")
     Connection(site, "admin", 0).allow([("quiet", "t"), ("noisy", "loud")])
@@ -128,15 +133,15 @@ def start(stack: ExitStack, site: Site) -> Cluster:
 
 
 def flood(site: Site, node: int, seconds: float) -> float:
-    """Returns the accepted bytes per second, after the lead."""
+    """Returns the accepted bytes per second, after what it had saved up."""
     connection, request = Connection(site, "noisy", node), produce("loud", 0, 16_000)
+    connection.call(request, 3 * QUOTA // 2 // len(request))
     begin, times = time.monotonic(), [0.0]
-    while times[-1] < LEAD_S + seconds:
+    while times[-1] < seconds:
         time.sleep(max(0, len(times) * 4 * len(request) / (10 * QUOTA) - times[-1]))
         connection.call(request, 4)
         times.append(time.monotonic() - begin)
-    times = [it for it in times if it > LEAD_S]
-    return 4 * len(request) * (len(times) - 1) / (times[-1] - times[0])
+    return 4 * len(request) * (len(times) - 1) / times[-1]
 
 
 def p99_ms(site: Site, node: int, seconds: float) -> float:
@@ -148,6 +153,9 @@ def p99_ms(site: Site, node: int, seconds: float) -> float:
         time.sleep(max(0, due - time.monotonic()))
         connection.call(request)
         latencies.append(time.monotonic() - due)
+        if latencies[-1] > 1 and len(latencies) > 1:
+            print(f"warning: the cluster cannot keep up with {QUIET_RATE} requests per second", file=sys.stderr)
+            break
     return 1000 * quantiles(latencies, n=100)[98]
 
 
@@ -209,7 +217,7 @@ def main() -> None:
     parser.add_argument("ringwood", help="the binary")
     parser.add_argument("--dir", default="/var/tmp", help="for temporary data, on the disk to measure")
     parser.add_argument("--port", default=19400, type=int, help="the first of 12 ports")
-    parser.add_argument("--rounds", default=7, type=int, help="of the quota; the overhead gets twice as many")
+    parser.add_argument("--rounds", default=6, type=int, help="of the quota; the overhead gets twice as many")
     parser.add_argument("--users", default=1000, type=int)
     args = parser.parse_args()
     with ExitStack() as stack:
