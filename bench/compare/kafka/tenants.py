@@ -17,7 +17,7 @@ import sys
 import tempfile
 import time
 from concurrent.futures import Executor, ProcessPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from http.client import HTTPSConnection
 from pathlib import Path
@@ -81,12 +81,11 @@ class Site:
         context.load_cert_chain(self.certs / f"{user}.crt", self.certs / f"{user}.key")
         return context
 
-    def scrape(self) -> None:
-        for node in range(3):
-            with closing(HTTPSConnection(f"127.0.1.1{node}", self.port, context=self.tls("admin"))) as http:
-                http.request("GET", "/metrics")
-                if b"ringwood_kafka_requests_total" not in http.getresponse().read():
-                    raise Failure("a scrape failed")
+    def monitor(self, node: int) -> HTTPSConnection:
+        """Prometheus also keeps its connection between scrapes."""
+        http = HTTPSConnection(f"127.0.1.1{node}", self.port, context=self.tls("admin"))
+        http.connect()
+        return http
 
 
 class Connection:
@@ -170,11 +169,15 @@ def saturate(site: Site, partition: int, node: int, seconds: float) -> float:
 
 def throughput(pool: Executor, site: Site, seconds: int, scrapes: bool) -> float:
     leaders = [site.leader(f"t-{it}") for it in range(3)]
+    monitors = [site.monitor(it) for it in range(3)]
     rates = [pool.submit(saturate, site, partition, node, seconds) for partition, node in 2 * [*enumerate(leaders)]]
     begin = time.monotonic()
     for second in range(seconds * scrapes):
         time.sleep(max(0, begin + second + 0.5 - time.monotonic()))
-        site.scrape()
+        for http in monitors:
+            http.request("GET", "/metrics")
+            if b"ringwood_kafka_requests_total" not in http.getresponse().read():
+                raise Failure("a scrape failed")
     return sum(it.result() for it in rates)
 
 
