@@ -1,29 +1,33 @@
 //! A user's rights. The listener's own client may do everything, so each handler checks them.
+//!
+//! A `check` method records a denial in the audit trail. Those that return `bool` do not, and filter lists.
 
+mod acls;
+mod passwords;
+mod quotas;
+mod requests;
+
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use ringwood_core::catalog::access::{Need, Principal, Resource, Right};
+use ringwood_core::catalog::access::acl::{Acl, CLUSTER_NAME};
+pub(crate) use ringwood_core::catalog::access::acl::{Kind, Operation};
+use ringwood_core::catalog::access::{Need, Policy, Principal};
+use ringwood_net::client::Client;
 use ringwood_net::security::Security;
+use ringwood_net::security::audit::{self, Actor};
 
+use self::Operation::{
+    Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs, IdempotentWrite,
+    Read, Write,
+};
 use crate::memory::Owner;
+use crate::names::OFFSETS_TOPIC;
 use crate::port::Port;
 use crate::wire::Code;
 
-/// Kafka's operations, as bits of an "authorized operations" field.
-const READ: i32 = 1 << 3;
-const WRITE: i32 = 1 << 4;
-const CREATE: i32 = 1 << 5;
-const DELETE: i32 = 1 << 6;
-const ALTER: i32 = 1 << 7;
-const DESCRIBE: i32 = 1 << 8;
-const CLUSTER_ACTION: i32 = 1 << 9;
-const DESCRIBE_CONFIGS: i32 = 1 << 10;
-const ALTER_CONFIGS: i32 = 1 << 11;
-const IDEMPOTENT_WRITE: i32 = 1 << 12;
-pub(crate) const READ_ONLY_OPERATIONS: i32 = DESCRIBE | DESCRIBE_CONFIGS | READ;
-
-/// An authenticated client. Every check uses the grants of that moment.
+/// An authenticated client. Every check uses the grants and ACLs of that moment.
 #[derive(Clone)]
 pub(crate) struct User {
     pub(crate) principal: Arc<Principal>,
@@ -32,11 +36,35 @@ pub(crate) struct User {
     pub(crate) connection: u64,
     /// Where it has connected.
     pub(crate) port: Arc<Port>,
+    /// The [`Policy::serial`] under which its credentials were checked.
+    serial: Option<u64>,
+    actor: Arc<Actor>,
     security: Security,
 }
 
+/// Who a client is in the audit trail.
+pub(crate) fn actor(principal: Option<&Principal>, peer: IpAddr) -> Actor {
+    Actor::new("kafka", principal, Some(peer))
+}
+
+/// An "authorized operations" field.
+fn bits(operations: &[Operation], is_allowed: impl Fn(Operation) -> bool) -> i32 {
+    let all = operations
+        .iter()
+        .chain(&[Describe, DescribeConfigs, AlterConfigs]);
+    all.filter(|it| is_allowed(**it))
+        .map(|it| i32::from(it.bit()))
+        .sum()
+}
+
 impl User {
-    pub(crate) fn new(principal: Principal, port: &Arc<Port>, security: &Security) -> Self {
+    pub(crate) fn new(
+        principal: Principal,
+        serial: Option<u64>,
+        peer: IpAddr,
+        port: &Arc<Port>,
+        security: &Security,
+    ) -> Self {
         static LOGIN_COUNT: AtomicU64 = AtomicU64::new(0);
         Self {
             connection: LOGIN_COUNT.fetch_add(1, Ordering::Relaxed),
@@ -44,70 +72,164 @@ impl User {
                 Principal::User(name) => Owner::User(name.as_str().into()),
                 _ => Owner::Anonymous,
             },
+            serial,
+            actor: Arc::new(actor(Some(&principal), peer)),
             principal: Arc::new(principal),
             port: Arc::clone(port),
             security: security.clone(),
         }
     }
 
-    fn meets(&self, need: Need<'_>) -> bool {
-        self.security.policy().allows(&self.principal, need)
+    fn test(&self, test: impl FnOnce(&Policy, &Principal) -> bool) -> bool {
+        if *self.principal == Principal::Anonymous {
+            return true;
+        }
+        let policy = self.security.policy();
+        let is_replaced =
+            matches!(&*self.principal, Principal::User(it) if policy.serial(it) != self.serial);
+        !is_replaced && test(&policy, &self.principal)
     }
 
+    pub(crate) fn report_denial(&self, what: impl std::fmt::Display) {
+        self.security.audit(audit::Kind::Denial, &self.actor, what);
+    }
+
+    fn require(
+        &self,
+        is_allowed: bool,
+        operation: Operation,
+        kind: Kind,
+        name: &str,
+    ) -> Result<(), Code> {
+        if is_allowed {
+            return Ok(());
+        }
+        self.report_denial(Acl {
+            user: "",
+            kind,
+            name,
+            is_prefix: false,
+            operation,
+        });
+        Err(match kind {
+            Kind::Topic => Code::TopicAuthorizationFailed,
+            Kind::Group => Code::GroupAuthorizationFailed,
+            Kind::Cluster => Code::ClusterAuthorizationFailed,
+            Kind::TransactionalId => Code::TransactionalIdAuthorizationFailed,
+        })
+    }
+
+    /// A handle whose changes the catalog checks and records as this user's.
+    pub(crate) fn client(&self, own: &Client) -> Client {
+        own.on_behalf_of(&self.principal)
+            .for_kafka_client(&self.actor)
+    }
+
+    /// Whether it has any grant or ACL.
+    pub(crate) fn has_rights(&self) -> bool {
+        self.test(Policy::permits_login)
+    }
+
+    /// Any grant allows some requests for which Kafka has ACLs.
     pub(crate) fn has_grants(&self) -> bool {
-        self.meets(Need::Status)
+        self.test(|policy, it| policy.allows(it, Need::Status))
     }
 
-    pub(crate) fn check_admin(&self) -> Result<(), Code> {
-        let is_admin = self.meets(Need::Admin);
-        is_admin
-            .then_some(())
-            .ok_or(Code::ClusterAuthorizationFailed)
+    pub(crate) fn may(&self, operation: Operation, kind: Kind, name: &str) -> bool {
+        self.test(|policy, it| policy.permits(it, operation, kind, name))
     }
 
-    /// A grant covers a topic if it covers all possible partitions.
-    pub(crate) fn on_topic(&self, right: Right, topic: &str) -> bool {
-        *self.principal == Principal::Anonymous
-            || self.meets(Need::On(right, Resource::Log, &format!("{topic}-")))
+    pub(crate) fn check(&self, operation: Operation, kind: Kind, name: &str) -> Result<(), Code> {
+        self.require(self.may(operation, kind, name), operation, kind, name)
     }
 
-    pub(crate) fn check_topic(&self, right: Right, topic: &str) -> Result<(), Code> {
-        let is_allowed = self.on_topic(right, topic);
-        is_allowed
-            .then_some(())
-            .ok_or(Code::TopicAuthorizationFailed)
+    /// Of the grants, only `admin` on the cluster counts.
+    pub(crate) fn on_cluster(&self, operation: Operation) -> bool {
+        self.test(|policy, it| policy.permits_by_acl(it, operation, Kind::Cluster, CLUSTER_NAME))
     }
 
-    /// Any right on a topic shows its partitions and settings.
-    pub(crate) fn check_visible(&self, topic: &str) -> Result<(), Code> {
-        self.check_topic(Right::Read, topic)
-            .or_else(|_| self.check_topic(Right::Append, topic))
+    pub(crate) fn check_cluster(&self, operation: Operation) -> Result<(), Code> {
+        self.require(
+            self.on_cluster(operation),
+            operation,
+            Kind::Cluster,
+            CLUSTER_NAME,
+        )
     }
 
-    pub(crate) fn on_group(&self, right: Right, group: &str) -> bool {
-        self.meets(Need::On(right, Resource::Group, group))
+    /// For what any grant allows on the cluster.
+    pub(crate) fn check_status(&self, operation: Operation) -> Result<(), Code> {
+        self.check(operation, Kind::Cluster, CLUSTER_NAME)
     }
 
-    pub(crate) fn check_transactional_id(&self, right: Right, id: &str) -> Result<(), Code> {
-        let is_allowed = self.meets(Need::On(right, Resource::Transaction, id));
-        is_allowed
-            .then_some(())
-            .ok_or(Code::TransactionalIdAuthorizationFailed)
+    pub(crate) fn check_idempotence(&self) -> Result<(), Code> {
+        match self.test(Policy::permits_some_write) {
+            true => Ok(()),
+            false => self.check_status(IdempotentWrite),
+        }
     }
 
-    /// The authorized operations on a visible topic.
+    pub(crate) fn on_topic(&self, operation: Operation, topic: &str) -> bool {
+        self.may(operation, Kind::Topic, topic)
+    }
+
+    /// Topics can also be created and deleted by an ACL on the cluster.
+    pub(crate) fn check_topic(&self, operation: Operation, topic: &str) -> Result<(), Code> {
+        match operation {
+            Create | Delete if self.on_cluster(operation) => Ok(()),
+            _ => self.check(operation, Kind::Topic, topic),
+        }
+    }
+
+    /// It takes a grant to read, or an ACL to describe.
+    pub(crate) fn sees_offsets(&self, topic: &str) -> bool {
+        self.on_topic(Read, topic)
+            || self.test(|policy, it| policy.permits_by_acl(it, Describe, Kind::Topic, topic))
+    }
+
+    pub(crate) fn check_offsets(&self, topic: &str) -> Result<(), Code> {
+        self.require(self.sees_offsets(topic), Describe, Kind::Topic, topic)
+    }
+
+    /// Whether it may read or describe the view of groups, whose records are filtered too.
+    pub(crate) fn on_view(&self, operation: Operation) -> bool {
+        self.has_grants() || self.on_topic(operation, OFFSETS_TOPIC)
+    }
+
+    pub(crate) fn on_group(&self, operation: Operation, group: &str) -> bool {
+        self.may(operation, Kind::Group, group)
+    }
+
+    pub(crate) fn check_group(&self, operation: Operation, group: &str) -> Result<(), Code> {
+        self.check(operation, Kind::Group, group)
+    }
+
+    pub(crate) fn check_transactional_id(
+        &self,
+        operation: Operation,
+        id: &str,
+    ) -> Result<(), Code> {
+        self.check(operation, Kind::TransactionalId, id)
+    }
+
     pub(crate) fn topic_operations(&self, topic: &str) -> i32 {
-        let granted = |right, bits| if self.on_topic(right, topic) { bits } else { 0 };
-        DESCRIBE
-            | DESCRIBE_CONFIGS
-            | granted(Right::Read, READ)
-            | granted(Right::Append, WRITE)
-            | granted(Right::Admin, CREATE | DELETE | ALTER | ALTER_CONFIGS)
+        bits(&[Read, Write, Create, Delete, Alter], |it| {
+            self.on_topic(it, topic)
+        })
+    }
+
+    pub(crate) fn view_operations(&self) -> i32 {
+        bits(&[Read], |it| it != AlterConfigs && self.on_view(it))
+    }
+
+    pub(crate) fn group_operations(&self, group: &str) -> i32 {
+        bits(&[Read, Delete], |it| self.on_group(it, group))
     }
 
     pub(crate) fn cluster_operations(&self) -> i32 {
-        let administration = CREATE | ALTER | ALTER_CONFIGS | CLUSTER_ACTION;
-        let granted = self.check_admin().map_or(0, |()| administration);
-        DESCRIBE | DESCRIBE_CONFIGS | IDEMPOTENT_WRITE | granted
+        let may = |it| self.may(it, Kind::Cluster, CLUSTER_NAME);
+        bits(&[Create, Alter, ClusterAction, IdempotentWrite], |it| {
+            may(Describe) && may(it)
+        })
     }
 }

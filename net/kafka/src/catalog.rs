@@ -40,12 +40,7 @@ impl Broker {
         if is_dry_run {
             return Ok(self.client.plan(change).await.map(drop)?);
         }
-        let revision = self
-            .client
-            .on_behalf_of(&user.principal)
-            .apply(change)
-            .await?
-            .revision;
+        let revision = user.client(&self.client).apply(change).await?.revision;
         self.await_topology(revision).await;
         Ok(())
     }

@@ -9,10 +9,9 @@ use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult as Entry, DescribeConfigsResult, DescribeConfigsSynonym,
 };
 use kafka_protocol::messages::{AlterConfigsResponse, DescribeConfigsResponse};
-use ringwood_net::security::Right;
 
 use crate::Broker;
-use crate::access::User;
+use crate::access::{Operation, User};
 use crate::settings::{self, Kind, Settings};
 use crate::wire::request::{Edit, Resource};
 use crate::wire::{Code, Error, SOURCE_DEFAULT, status, text};
@@ -85,9 +84,14 @@ impl Broker {
     }
 
     async fn entries(&self, user: &User, kind: i8, name: &str) -> Result<Vec<Entry>, Error> {
+        if kind == RESOURCE_BROKER {
+            user.check_status(Operation::DescribeConfigs)?;
+        }
         match kind {
             RESOURCE_TOPIC => {
-                if let Some(group) = self.viewed_log(name) {
+                if let Some(group) = self.viewed_log(name)
+                    && user.on_view(Operation::DescribeConfigs)
+                {
                     let replicas = self
                         .log_of_group(group)
                         .await
@@ -95,7 +99,7 @@ impl Broker {
                     let set = [(settings::CLEANUP_POLICY.into(), "compact".into())].into();
                     return Ok(topic_entries(&set, replicas, false));
                 }
-                user.check_visible(name)?;
+                user.check_topic(Operation::DescribeConfigs, name)?;
                 let first = self.partition(name, 0).await?;
                 Ok(topic_entries(
                     &settings::of(&first),
@@ -131,14 +135,14 @@ impl Broker {
         {
             let altered = async {
                 if kind != RESOURCE_TOPIC {
-                    user.check_admin()?;
+                    user.check_cluster(Operation::AlterConfigs)?;
                     if kind != RESOURCE_BROKER || name.is_empty() || replaces {
                         return Err(broker::unchangeable());
                     }
                     caught_up.clone()?;
                     return self.throttle(user, &name, &edits, is_dry_run).await;
                 }
-                user.check_topic(Right::Admin, &name)?;
+                user.check_topic(Operation::AlterConfigs, &name)?;
                 self.check_writable(&name)?;
                 let names = BTreeSet::from_iter(edits.iter().map(|it| &it.name));
                 let lacks_value = |it: &Edit| !replaces && it.operation != 1 && it.value.is_none();

@@ -120,6 +120,7 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login) -> Opt
                 .ok()?;
             login.is_encrypted = true;
             if login.port.accepts(Method::Certificate, security) {
+                security.await_policy().await;
                 let chain = stream.get_ref().1.peer_certificates();
                 login.set_principal(broker, security.principal(chain.unwrap_or_default()));
             }

@@ -6,12 +6,9 @@ use std::sync::atomic::Ordering;
 use kafka_protocol::messages::api_versions_response::{
     ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
 };
-use kafka_protocol::messages::create_acls_response::AclCreationResult;
-use kafka_protocol::messages::delete_acls_response::DeleteAclsFilterResult;
 use kafka_protocol::messages::{
-    ApiKey, ApiVersionsResponse, CreateAclsResponse, CreateDelegationTokenResponse,
-    DeleteAclsResponse, DescribeAclsResponse, DescribeClientQuotasResponse,
-    DescribeDelegationTokenResponse, InitProducerIdResponse, RenewDelegationTokenResponse,
+    ApiKey, ApiVersionsResponse, CreateDelegationTokenResponse, DescribeDelegationTokenResponse,
+    InitProducerIdResponse, RenewDelegationTokenResponse,
 };
 use ringwood_core::catalog::access::Principal;
 use ringwood_core::topology::Level;
@@ -32,6 +29,10 @@ pub(crate) fn is_change(key: ApiKey) -> bool {
             | ApiKey::AlterConfigs
             | ApiKey::IncrementalAlterConfigs
             | ApiKey::AlterPartitionReassignments
+            | ApiKey::CreateAcls
+            | ApiKey::DeleteAcls
+            | ApiKey::AlterClientQuotas
+            | ApiKey::AlterUserScramCredentials
             | ApiKey::DeleteRecords
             | ApiKey::DeleteGroups
             | ApiKey::OffsetDelete
@@ -97,15 +98,17 @@ impl Broker {
             ),
             Query::FindCoordinator { kind, keys } => encode(
                 header,
-                self.find_coordinator(peer, &user.port, version, kind, keys)
-                    .await,
+                self.find_coordinator(peer, user, version, kind, keys).await,
             ),
             Query::InitProducerId => {
-                let id = produce::new_producer_id().into();
-                encode(
-                    header,
-                    InitProducerIdResponse::default().with_producer_id(id),
-                )
+                let response = InitProducerIdResponse::default();
+                let response = match user.check_idempotence() {
+                    Ok(()) => response.with_producer_id(produce::new_producer_id().into()),
+                    Err(code) => response
+                        .with_error_code(code.code())
+                        .with_producer_epoch(-1),
+                };
+                encode(header, response)
             }
             Query::ListOffsets {
                 topics,
@@ -179,48 +182,12 @@ impl Broker {
             }
             Query::MoveToDirs(dirs) => encode(header, self.move_to_dirs(user, dirs)),
             Query::DelegationTokens => refuse_tokens(header, user),
-            Query::Acls(count) => {
-                self.report(peer, &format!("refused a request: {NO_ACLS}"));
-                refuse_acls(header, count)
-            }
-            Query::DescribeQuotas => encode(header, DescribeClientQuotasResponse::default()),
-            Query::DescribePasswords(names) => {
-                encode(header, self.describe_passwords(user, names).await)
-            }
+            Query::Access(request) => self.answer_access(header, request, user).await,
             Query::Group(request) => self.answer_group(header, peer, request, user).await,
             Query::Transaction(request) => {
                 self.answer_transaction(header, peer, request, user).await
             }
             Query::Fetch(_) => unreachable!("the connection answers it"),
-        }
-    }
-}
-
-const NO_ACLS: &str = "Ringwood has no ACLs; use `ringwood user`";
-
-/// Answers as a Kafka broker without an authorizer does.
-fn refuse_acls(header: &Header, count: usize) -> Option<Frame> {
-    let (code, message) = (Code::SecurityDisabled.code(), Some(text(NO_ACLS)));
-    let version = header.version.max(1);
-    match header.key {
-        ApiKey::CreateAcls => {
-            let result = AclCreationResult::default().with_error_code(code);
-            let results = vec![result.with_error_message(message); count];
-            legacy::encode_as(
-                header,
-                version,
-                CreateAclsResponse::default().with_results(results),
-            )
-        }
-        ApiKey::DeleteAcls => {
-            let result = DeleteAclsFilterResult::default().with_error_code(code);
-            let results = vec![result.with_error_message(message); count];
-            let response = DeleteAclsResponse::default().with_filter_results(results);
-            legacy::encode_as(header, version, response)
-        }
-        _ => {
-            let response = DescribeAclsResponse::default().with_error_code(code);
-            legacy::encode_as(header, version, response.with_error_message(message))
         }
     }
 }

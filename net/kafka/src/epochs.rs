@@ -13,10 +13,9 @@ use kafka_protocol::messages::offset_for_leader_epoch_response::{
 };
 use ringwood_core::raft::FORGOTTEN_TERM_COUNT;
 use ringwood_core::topology::{CATALOG, Log, RestorePoint, Topology};
-use ringwood_net::security::Right;
 
 use crate::Broker;
-use crate::access::User;
+use crate::access::{Operation, User};
 use crate::partition::Partition;
 use crate::wire::request::ByPartition;
 use crate::wire::{Code, code, code_of, text};
@@ -118,7 +117,10 @@ impl Broker {
         };
         let mut response = OffsetForLeaderEpochResponse::default();
         for (name, partitions) in topics {
-            let allowed = user.check_topic(Right::Read, &name);
+            let allowed = match user.on_cluster(Operation::ClusterAction) {
+                true => Ok(()),
+                false => user.check_offsets(&name),
+            };
             let results = self.on_partitions(allowed, &name, partitions, find).await;
             let partitions = results.into_iter().map(|(index, found)| {
                 let mut it = EpochEndOffset::default().with_error_code(code(&found));

@@ -14,11 +14,10 @@ use kafka_protocol::messages::fetch_response::{
 use ringwood_core::client::{Fragments, Isolation, Part};
 use ringwood_core::id::{GroupId, NodeId};
 use ringwood_net::client::{FetchError, Page};
-use ringwood_net::security::Right;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use crate::access::User;
+use crate::access::{Operation, User};
 use crate::memory::Charge;
 use crate::names::log_name;
 use crate::partition::{Partition, request};
@@ -123,7 +122,8 @@ impl Fetcher {
         let mut names = Vec::new();
         for (topic, partitions) in &request.topics {
             let name = broker.resolve(topic).await;
-            let name = name.and_then(|name| user.check_topic(Right::Read, &name).map(|()| name));
+            let name =
+                name.and_then(|name| user.check_topic(Operation::Read, &name).map(|()| name));
             response.add_topic(&name, partitions).await;
             names.push(name);
         }
@@ -146,7 +146,7 @@ impl Fetcher {
                 // The grant may have been revoked during the wait.
                 let denied = name
                     .ok()
-                    .and_then(|name| user.check_topic(Right::Read, &name).err());
+                    .and_then(|name| user.check_topic(Operation::Read, &name).err());
                 let partitions = wanted.iter().zip(&mut partitions).map(|((index, _), it)| {
                     let mut it = denied.map_or(it, Entry::failed);
                     leaders.extend(it.leader.map(|(node, _)| node));

@@ -11,16 +11,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kafka_protocol::messages::describe_user_scram_credentials_response::{
-    CredentialInfo, DescribeUserScramCredentialsResult,
-};
-use kafka_protocol::messages::{
-    DescribeUserScramCredentialsResponse, SaslAuthenticateResponse, SaslHandshakeResponse,
-};
+use kafka_protocol::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
+use ringwood_core::catalog::access::{Policy, TOKEN_USER_PREFIX};
 use ringwood_net::security::Principal;
+use ringwood_net::security::audit::Kind;
 use tokio::time::sleep;
 
-use crate::access::User;
+use crate::access::{User, actor};
 use crate::memory::{Charge, Owner};
 use crate::port::{Method, Port};
 use crate::scram::{self, Challenge, MECHANISMS, Mechanism};
@@ -29,10 +26,8 @@ use crate::wire::{Code, text};
 use crate::{Broker, Counted};
 
 const NO_LOGIN: &str = "it did not authenticate in a way that the listener accepts; give it a certificate, or use SASL_SSL";
-const NO_GRANTS: &str = "its user has no grants; see `ringwood user grant`";
+const NO_GRANTS: &str = "its user has no grants or ACLs, or was deleted; see `ringwood user grant`";
 const WRONG_PASSWORD: &str = "wrong user name or password";
-/// Without it, the provider's subject `admin` would own the cluster.
-const TOKEN_USER_PREFIX: &str = "oauth:";
 /// Slows down a client that retries at once. Kafka waits as long.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
 /// The Java client counts a session in nanoseconds, which must not overflow.
@@ -87,6 +82,9 @@ pub(crate) struct Login {
     /// The user and its connection slot, or why the connection is not served. A SASL login takes
     /// precedence over a certificate.
     admitted: Result<(User, Charge), &'static str>,
+    /// Who it says that it is, and that user's serial number when its credentials were looked up.
+    claimed: Option<Principal>,
+    serial: Option<u64>,
     /// When its token expires. It can log in again with a newer one (KIP-368).
     expires_at: Option<Instant>,
     /// Cleared when it is first admitted.
@@ -117,18 +115,44 @@ impl Login {
             port,
             is_encrypted: false,
             admitted: Err(NO_LOGIN),
+            claimed: None,
+            serial: None,
             expires_at: None,
             is_pending,
             step: Step::Start,
         }
     }
 
+    /// Takes the principal of a certificate or of plaintext. `None` ends a login.
     pub(crate) fn set_principal(&mut self, broker: &Broker, principal: Option<Principal>) {
         (self.admitted, self.expires_at) = (Err(NO_LOGIN), None);
-        let Some(user) = principal.map(|it| User::new(it, &self.port, &broker.security)) else {
-            return;
+        self.serial = match &principal {
+            Some(Principal::User(name)) => broker.security.policy().serial(name),
+            _ => None,
         };
-        self.admitted = if !user.has_grants() {
+        self.claimed = principal;
+        if self.claimed.is_some() && self.admit(broker).is_ok() && self.is_encrypted {
+            self.report_login(broker, Method::Certificate);
+        }
+    }
+
+    /// An unknown name is not kept for the audit trail, because people sometimes type a password there.
+    fn claim(&mut self, policy: &Policy, user: &str) {
+        self.serial = policy.serial(user);
+        self.claimed = self.serial.map(|_| Principal::User(user.into()));
+    }
+
+    /// Serves it as the user that it has claimed, and proved, to be.
+    fn admit(&mut self, broker: &Broker) -> Result<(), &'static str> {
+        let principal = self.claimed.clone().ok_or(NO_GRANTS)?;
+        let user = User::new(
+            principal,
+            self.serial,
+            self.peer,
+            &self.port,
+            &broker.security,
+        );
+        self.admitted = if !user.has_rights() {
             Err(NO_GRANTS)
         } else if broker.connections.free(&user.owner) == 0 {
             Err("its user has too many connections")
@@ -137,6 +161,7 @@ impl Login {
             let slot = broker.connections.charge(&user.owner, 1);
             Ok((user, slot))
         };
+        self.admitted.as_ref().map(drop).map_err(|cause| *cause)
     }
 
     /// Who is charged for its requests; `None` before its login.
@@ -144,7 +169,7 @@ impl Login {
         Some(self.admitted.as_ref().ok()?.0.owner.clone())
     }
 
-    /// The user, if it has any grant at this moment. Otherwise the connection must be closed.
+    /// The user, if it has any right at this moment. Otherwise the connection must be closed.
     pub(crate) fn user(&self, broker: &Broker) -> Option<&User> {
         let cause = match &self.admitted {
             // As in Kafka, an idle connection stays open, so that its client can still log in again.
@@ -152,7 +177,7 @@ impl Login {
                 (broker.counters.expired_sessions).fetch_add(1, Ordering::Relaxed);
                 "its token has expired, and it did not log in again"
             }
-            Ok((user, _)) if user.has_grants() => return Some(user),
+            Ok((user, _)) if user.has_rights() => return Some(user),
             Ok(_) => NO_GRANTS,
             Err(cause) => cause,
         };
@@ -160,7 +185,21 @@ impl Login {
         None
     }
 
+    fn report_login(&self, broker: &Broker, method: Method) {
+        let what = format_args!("{} on the listener {}", method.name(), self.port.name);
+        broker
+            .security
+            .audit(Kind::Login, &actor(self.claimed.as_ref(), self.peer), what);
+    }
+
     pub(crate) fn report(&self, broker: &Broker, cause: &str) {
+        let kind = self
+            .admitted
+            .as_ref()
+            .map_or(Kind::FailedLogin, |_| Kind::Denial);
+        broker
+            .security
+            .audit(kind, &actor(self.claimed.as_ref(), self.peer), cause);
         broker
             .security
             .report_refusal("Kafka client", self.peer, cause);
@@ -202,7 +241,10 @@ impl Login {
         let result = self.authenticate(broker, step, &message).await;
         if let (Some(method), Step::Done) = (method, &self.step) {
             let counts = match result {
-                Ok(_) => &counters.logins,
+                Ok(_) => {
+                    self.report_login(broker, method);
+                    &counters.logins
+                }
                 Err(_) => &counters.failed_logins,
             };
             counts[method as usize].fetch_add(1, Ordering::Relaxed);
@@ -211,8 +253,8 @@ impl Login {
         match result {
             Ok(message) => response.auth_bytes = Bytes::from(message),
             Err(refusal @ (Refusal::Final(cause) | Refusal::Temporary(cause))) => {
-                self.set_principal(broker, None);
                 self.report(broker, cause);
+                self.set_principal(broker, None);
                 sleep(FAILURE_DELAY).await;
                 if matches!(refusal, Refusal::Temporary(_)) {
                     return None;
@@ -257,6 +299,7 @@ impl Login {
         step: Step,
         message: &[u8],
     ) -> Result<String, Refusal> {
+        broker.security.await_policy().await;
         let (policy, secret) = (broker.security.policy(), broker.security.decoy_secret());
         let verifier_of = |it: Mechanism, user: &str| policy.verifier(user, it.name).cloned();
         match step {
@@ -266,13 +309,14 @@ impl Login {
                 };
                 let challenge = Challenge::new(mechanism, message, &scram::nonce(), verifier_of)
                     .ok_or("the SCRAM message is malformed")?;
+                self.claim(&policy, &challenge.user);
                 let reply = challenge.message.clone();
                 self.step = Step::Challenged(Box::new(challenge));
                 return Ok(reply);
             }
             Step::Challenged(challenge) => {
                 let reply = challenge.verify(message).ok_or(WRONG_PASSWORD)?;
-                self.admit(broker, challenge.user)?;
+                self.admit(broker)?;
                 return Ok(reply);
             }
             Step::Password => {
@@ -280,6 +324,7 @@ impl Login {
                     messages::plain(message).ok_or("the PLAIN message is malformed")?;
                 let mut mechanisms = MECHANISMS.iter();
                 let known = mechanisms.find_map(|it| Some((*it, verifier_of(*it, user)?)));
+                self.claim(&policy, user);
                 // A login may wait for a while, and must not keep an old catalog's users.
                 drop(policy);
                 let (mechanism, verifier) =
@@ -288,7 +333,7 @@ impl Login {
                 let check = move || mechanism.matches(&verifier, &password);
                 let is_right = self.in_turn(broker, check).await?;
                 is_right.then_some(()).ok_or(WRONG_PASSWORD)?;
-                self.admit(broker, user.to_owned())?;
+                self.admit(broker)?;
             }
             Step::Token => self.accept_token(broker, message).await?,
             Step::Start | Step::Done => return Err("no SASL exchange is in progress".into()),
@@ -314,7 +359,11 @@ impl Login {
                 (broker.counters.renewed_sessions).fetch_add(1, Ordering::Relaxed);
             }
             Ok(_) => return Err("a connection cannot change its user".into()),
-            Err(_) => self.admit(broker, name)?,
+            Err(_) => {
+                self.serial = broker.security.policy().serial(&name);
+                self.claimed = Some(Principal::User(name));
+                self.admit(broker)?;
+            }
         }
         self.expires_at = Some(verified_at + lifetime.min(SESSION_MAX));
         Ok(())
@@ -328,59 +377,5 @@ impl Login {
         let _waiting = Counted::new(&broker.counters.waiting_logins);
         let result = broker.turns.run(self.peer, check).await;
         result.ok_or(Refusal::Temporary("the listener is stopping"))
-    }
-
-    fn admit(&mut self, broker: &Broker, user: String) -> Result<(), &'static str> {
-        self.set_principal(broker, Some(Principal::User(user)));
-        self.admitted.as_ref().map(drop).map_err(|cause| *cause)
-    }
-}
-
-impl Broker {
-    /// Says with which mechanisms these users, or all who have a password, can log in.
-    pub(crate) async fn describe_passwords(
-        &self,
-        user: &User,
-        mut names: Vec<String>,
-    ) -> DescribeUserScramCredentialsResponse {
-        let mut response = DescribeUserScramCredentialsResponse::default().with_error_message(None);
-        if let Err(code) = user.check_admin() {
-            return response.with_error_code(code.code());
-        }
-        if names.is_empty() {
-            let Ok(users) = self.client.users().await else {
-                return response.with_error_code(Code::RequestTimedOut.code());
-            };
-            names.extend(
-                users
-                    .into_iter()
-                    .filter(|it| it.has_password)
-                    .map(|it| it.name),
-            );
-        }
-        let policy = self.security.policy();
-        for name in names {
-            // Kafka numbers the mechanisms from 1, in this order.
-            let infos = (1..).zip(MECHANISMS).filter_map(|(number, mechanism)| {
-                let iterations = policy
-                    .verifier(&name, mechanism.name)?
-                    .iterations
-                    .cast_signed();
-                Some(
-                    CredentialInfo::default()
-                        .with_mechanism(number)
-                        .with_iterations(iterations),
-                )
-            });
-            let mut result = DescribeUserScramCredentialsResult::default()
-                .with_user(text(&name))
-                .with_error_message(None)
-                .with_credential_infos(infos.collect());
-            if result.credential_infos.is_empty() {
-                result.error_code = Code::ResourceNotFound.code();
-            }
-            response.results.push(result);
-        }
-        response
     }
 }

@@ -17,10 +17,9 @@ use kafka_protocol::protocol::StrBytes;
 use ringwood_core::id::NodeId;
 use ringwood_core::topology::{KAFKA_GROUPS_LOG, Level, Log, Topology};
 use ringwood_net::client::admin::LogOptions;
-use ringwood_net::security::Right;
 use tokio::time::timeout;
 
-use crate::access::User;
+use crate::access::{Operation, User};
 use crate::names::{check_topic, check_vacant, log_name, partition_of};
 use crate::port::{DEFAULT, Port};
 use crate::survey::{View, broker_id, is_in_sync, is_up, lacks_quorum};
@@ -51,7 +50,7 @@ impl Broker {
         let all = || {
             let logs = self.client.cluster().logs.into_iter();
             logs.filter_map(|log| Some(log.name.strip_suffix("-0")?.to_owned()))
-                .filter(|topic| user.check_visible(topic).is_ok())
+                .filter(|topic| user.on_topic(Operation::Describe, topic))
                 .map(TopicRef::Name)
                 .collect()
         };
@@ -119,15 +118,15 @@ impl Broker {
         let mut missing = names.filter(|name| {
             check_topic(name).is_ok()
                 && self.topic_id(name).is_nil()
-                && user.check_visible(name).is_ok()
+                && user.on_topic(Operation::Describe, name)
         });
         if missing.clone().next().is_some() {
             self.refresh().await;
         }
-        let client = self.client.on_behalf_of(&user.principal);
+        let client = user.client(&self.client);
         let partitions = 0..self.settings.partitions.into();
         let is_allowed = |name: &&str| {
-            user.on_topic(Right::Admin, name)
+            user.check_topic(Operation::Create, name).is_ok()
                 && check_vacant(&client, name, partitions.clone()).is_ok()
         };
         while may_create
@@ -154,7 +153,7 @@ impl Broker {
         wants_operations: bool,
     ) -> Result<MetadataResponseTopic, Code> {
         let name = self.resolve(topic).await?;
-        user.check_visible(&name)?;
+        user.check_topic(Operation::Describe, &name)?;
         check_topic(&name).map_err(|it| it.0)?;
         let mut topic = MetadataResponseTopic::default()
             .with_name(Some(text(&name)))
@@ -223,11 +222,12 @@ impl Broker {
     pub(crate) async fn find_coordinator(
         &self,
         peer: IpAddr,
-        port: &Port,
+        user: &User,
         version: i16,
         kind: i8,
         keys: Vec<String>,
     ) -> FindCoordinatorResponse {
+        let port = &*user.port;
         let is_served = match kind {
             0 => Ok(()),
             1 => self.check_transactions_enabled(peer),
@@ -249,16 +249,25 @@ impl Broker {
             self.report(peer, &cause);
         }
         let found = is_served.and(found.ok_or(Code::CoordinatorNotAvailable.into()));
-        let mut it = Coordinator::default().with_node_id(NO_BROKER).with_port(-1);
-        (it.error_code, it.error_message) = status(&found);
-        if let Ok((node, (host, port))) = found {
-            (it.node_id, it.host, it.port) = (broker_id(*node), text(host), (*port).into());
-        }
+        let answer = |key: &String| {
+            let allowed = match kind {
+                0 if !user.has_grants() => user.check_group(Operation::Describe, key),
+                1 if !user.has_grants() => user.check_transactional_id(Operation::Describe, key),
+                _ => Ok(()),
+            };
+            let found = allowed.map_err(Error::from).and(found.clone());
+            let mut it = Coordinator::default().with_node_id(NO_BROKER).with_port(-1);
+            (it.error_code, it.error_message) = status(&found);
+            if let Ok((node, (host, port))) = found {
+                (it.node_id, it.host, it.port) = (broker_id(*node), text(host), (*port).into());
+            }
+            it.with_key(text(key))
+        };
         let response = FindCoordinatorResponse::default();
         if version >= 4 {
-            let all = keys.iter().map(|key| it.clone().with_key(text(key)));
-            return response.with_coordinators(all.collect());
+            return response.with_coordinators(keys.iter().map(answer).collect());
         }
+        let it = answer(&keys[0]);
         response
             .with_error_code(it.error_code)
             .with_error_message(it.error_message)

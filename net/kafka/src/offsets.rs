@@ -13,10 +13,9 @@ use kafka_protocol::messages::{DeleteRecordsResponse, ListOffsetsResponse};
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::GROUP_COUNT_MAX;
 use ringwood_net::client::FetchError;
-use ringwood_net::security::Right;
 use tokio::time::timeout;
 
-use crate::access::User;
+use crate::access::{Kind, Operation, User};
 use crate::names::log_name;
 use crate::partition::Partition;
 use crate::settings;
@@ -59,7 +58,7 @@ impl Broker {
                 }
                 _ => self.find_offset(log, time).await.map_err(code_of),
             };
-            let allowed = user.check_topic(Right::Read, &name);
+            let allowed = user.check_offsets(&name);
             let results = self.on_partitions(allowed, &name, partitions, find).await;
             let partitions = results.into_iter().map(|(index, found)| {
                 let mut it = ListOffsetsPartitionResponse::default().with_error_code(code(&found));
@@ -182,7 +181,9 @@ impl Broker {
         let mut response = DeleteRecordsResponse::default();
         for (name, partitions) in topics {
             let writable = self.check_writable(&name).map_err(|it| it.0);
-            let mut allowed = user.check_topic(Right::Admin, &name).and(writable);
+            let mut allowed = user
+                .check(Operation::Delete, Kind::Topic, &name)
+                .and(writable);
             if allowed.is_ok()
                 && let Ok(first) = self.partition(&name, 0).await
                 && settings::only_compacts(&settings::of(&first))

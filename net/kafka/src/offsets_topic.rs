@@ -19,10 +19,9 @@ use ringwood_core::client::{Isolation, Part};
 use ringwood_core::id::GroupId;
 use ringwood_core::log::block::batch::{ATTRIBUTES_AT, HEADER_SIZE, NO_TIMESTAMP, seal};
 use ringwood_net::client::{FetchError, StoredMessage};
-use ringwood_net::security::Right;
 use tokio::time::{Instant, sleep};
 
-use crate::access::{READ_ONLY_OPERATIONS, User};
+use crate::access::{Operation, User};
 use crate::fetch::{Fetcher, MEMORY_DIVISOR, WAIT_MAX};
 use crate::group::view::{self, STRIDE};
 use crate::memory::Charge;
@@ -49,8 +48,14 @@ struct Scan {
 }
 
 impl Broker {
-    /// Like [`Self::viewed_log`], but first learns of a log that another listener has created.
-    async fn find_viewed_log(&self, topic: &TopicRef) -> Option<GroupId> {
+    /// Like [`Self::viewed_log`], but first learns of a log that another listener has created. For a user
+    /// without the right it is an ordinary topic, which the handler then denies.
+    async fn find_viewed_log(
+        &self,
+        user: &User,
+        operation: Operation,
+        topic: &TopicRef,
+    ) -> Option<GroupId> {
         let is_named = match topic {
             TopicRef::Name(name) => name == OFFSETS_TOPIC,
             TopicRef::Id(id) => {
@@ -58,7 +63,7 @@ impl Broker {
                 topology.logs.get(&group).is_some_and(|it| it.name == LOG)
             }
         };
-        is_named.then_some(())?;
+        (is_named && user.on_view(operation)).then_some(())?;
         self.expect_named([LOG].into_iter()).await;
         self.viewed_log(&self.resolve(topic).await.ok()?)
     }
@@ -71,11 +76,18 @@ impl Broker {
     ) -> MetadataResponse {
         let mut log = None;
         match request.topics.take() {
-            None => log = self.viewed_log(OFFSETS_TOPIC),
+            None => {
+                log = self
+                    .viewed_log(OFFSETS_TOPIC)
+                    .filter(|_| user.on_view(Operation::Describe))
+            }
             Some(topics) => {
                 let others = request.topics.insert(Vec::new());
                 for topic in topics {
-                    match self.find_viewed_log(&topic).await {
+                    match self
+                        .find_viewed_log(user, Operation::Describe, &topic)
+                        .await
+                    {
                         None => others.push(topic),
                         found => log = found,
                     }
@@ -97,7 +109,7 @@ impl Broker {
                 .with_is_internal(true)
                 .with_partitions(vec![partition.with_leader_epoch(NO_EPOCH)]);
             if wants_operations {
-                topic.topic_authorized_operations = READ_ONLY_OPERATIONS;
+                topic.topic_authorized_operations = user.view_operations();
             }
             response.topics.push(topic);
         }
@@ -112,7 +124,10 @@ impl Broker {
     ) -> ListOffsetsResponse {
         let is_view = |it: &(String, _)| it.0 == OFFSETS_TOPIC;
         let log = match topics.iter().find(|it| is_view(it)) {
-            Some((name, _)) => self.find_viewed_log(&TopicRef::Name(name.clone())).await,
+            Some((name, _)) => {
+                self.find_viewed_log(user, Operation::Describe, &TopicRef::Name(name.clone()))
+                    .await
+            }
             None => None,
         };
         let Some(log) = log else {
@@ -204,8 +219,8 @@ impl Broker {
         let end = page.bounds.end * STRIDE;
         let (records, _) = page.decode::<StoredMessage>().map_err(code_of)?;
         let may_read = |group: &str, topic: Option<&str>| {
-            user.on_group(Right::Read, group)
-                && topic.is_none_or(|it| user.on_topic(Right::Read, it))
+            user.on_group(Operation::Describe, group)
+                && topic.is_none_or(|it| user.sees_offsets(it))
         };
         let messages = records.iter().flat_map(|record| {
             let value = record.message.value.as_deref().unwrap_or_default();
@@ -235,7 +250,10 @@ impl Broker {
         let mut found = None;
         for (at, (topic, _)) in request.topics.iter().enumerate() {
             if found.is_none() && !request.is_incremental {
-                found = self.find_viewed_log(topic).await.map(|log| (at, log));
+                found = self
+                    .find_viewed_log(user, Operation::Read, topic)
+                    .await
+                    .map(|log| (at, log));
             }
         }
         let Some((at, log)) = found else {

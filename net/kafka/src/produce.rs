@@ -19,12 +19,11 @@ use ringwood_core::log::block::batch::{
 use ringwood_core::topology::Level;
 use ringwood_net::client::{AppendError, Batch, Message, NotCommittedReason};
 use ringwood_net::clock;
-use ringwood_net::security::Right;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
 use tokio::time::timeout;
 
-use crate::access::User;
+use crate::access::{Operation, User};
 use crate::leaders::Hint;
 use crate::memory::{Charge, LARGE_CHECK_COUNT, Owner, Pool};
 use crate::names::log_name;
@@ -230,8 +229,9 @@ impl Producer {
         self.owner.clone_from(&user.owner);
         self.allows_zstd = request.allows_zstd;
         self.follows_leaders = request.follows_leaders;
+        let names_id = request.transactional_id.is_some();
         self.may_transact = (request.transactional_id)
-            .is_some_and(|id| user.check_transactional_id(Right::Append, &id).is_ok());
+            .is_some_and(|id| user.check_transactional_id(Operation::Write, &id).is_ok());
         let mut submitted = Submitted {
             wants_reply: request.acks != 0,
             follows_leaders: request.follows_leaders,
@@ -241,7 +241,12 @@ impl Producer {
         for (topic, partitions) in request.topics {
             let target = async {
                 let name = broker.resolve(&topic).await?;
-                user.check_topic(Right::Append, &name)?;
+                match user.check_topic(Operation::Write, &name) {
+                    Err(_) if names_id && !self.may_transact => {
+                        return Err(Code::TransactionalIdAuthorizationFailed);
+                    }
+                    checked => checked?,
+                }
                 if !(-1..=1).contains(&request.acks) {
                     return Err(Code::InvalidRequiredAcks);
                 }

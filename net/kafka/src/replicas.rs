@@ -25,7 +25,7 @@ use ringwood_net::client::admin::{Change, Check};
 use ringwood_net::client::{CatalogError, ClusterStatus};
 use tokio::time::timeout;
 
-use crate::access::User;
+use crate::access::{Operation, User};
 use crate::names::{log_name, partition_of};
 use crate::survey::{broker_id, is_up, lacks_quorum};
 use crate::wire::request::{ByPartition, Selection};
@@ -44,12 +44,13 @@ fn by_topic<'a, T>(
 ) -> BTreeMap<&'a str, Vec<T>> {
     let selection: Option<BTreeMap<String, Vec<i32>>> = selection.map(BTreeMap::from_iter);
     let mut topics: BTreeMap<&str, Vec<T>> = BTreeMap::new();
+    let sees_all = user.on_cluster(Operation::Describe);
     for (group, log) in &topology.logs {
         if let Some((topic, index)) = partition_of(&log.name)
             && selection
                 .as_ref()
                 .is_none_or(|it| it.get(topic).is_some_and(|it| it.contains(&index)))
-            && user.check_visible(topic).is_ok()
+            && (sees_all || user.on_topic(Operation::Describe, topic))
             && let Some(described) = describe(index, *group, log)
         {
             topics.entry(topic).or_default().push(described);
@@ -78,6 +79,9 @@ impl Broker {
         user: &User,
         selection: Selection,
     ) -> DescribeLogDirsResponse {
+        if let Err(code) = user.check_status(Operation::Describe) {
+            return DescribeLogDirsResponse::default().with_error_code(code.code());
+        }
         let mut dir = DescribeLogDirsResult::default().with_log_dir(text(&self.directory));
         match self.client.node_storage(self.node).await {
             None => dir.error_code = Code::KafkaStorageError.code(),
@@ -110,7 +114,7 @@ impl Broker {
     ) -> AlterReplicaLogDirsResponse {
         let topology = self.topology();
         let check = |dir: &str, topic: &str, index| {
-            user.check_admin()?;
+            user.check_cluster(Operation::Alter)?;
             if dir != self.directory {
                 return Err(Code::LogDirNotFound);
             }
@@ -148,7 +152,12 @@ impl Broker {
     ) -> AlterPartitionReassignmentsResponse {
         let mut response = AlterPartitionReassignmentsResponse::default()
             .with_allow_replication_factor_change(may_resize);
-        let allowed = async { user.check_admin().map(|()| self.catch_up())?.await }.await;
+        let allowed = async {
+            user.check_cluster(Operation::Alter)
+                .map(|()| self.catch_up())?
+                .await
+        }
+        .await;
         (response.error_code, response.error_message) = status(&allowed);
         if allowed.is_err() {
             return response;
@@ -166,7 +175,7 @@ impl Broker {
             }
         }
         passed.retain(|name, _| results[name].is_ok());
-        let client = self.client.on_behalf_of(&user.principal);
+        let client = user.client(&self.client);
         for batch in Vec::from_iter(passed).chunks(REASSIGNMENT_COUNT_MAX) {
             let names = batch.iter().map(|it| it.0.clone());
             let change = Change::Reassign(batch.iter().cloned().collect());
@@ -226,6 +235,9 @@ impl Broker {
         user: &User,
         selection: Selection,
     ) -> ListPartitionReassignmentsResponse {
+        if let Err(code) = user.check_status(Operation::Describe) {
+            return ListPartitionReassignmentsResponse::default().with_error_code(code.code());
+        }
         let _ = timeout(CATALOG_TIMEOUT, self.catch_up()).await;
         let describe = |index, _, log: &Log| {
             // The voters change once the new holders have created their replicas.
@@ -287,7 +299,10 @@ impl Broker {
         is_unclean: bool,
         selection: Selection,
     ) -> ElectLeadersResponse {
-        let (mut response, allowed) = (ElectLeadersResponse::default(), user.check_admin());
+        let (mut response, allowed) = (
+            ElectLeadersResponse::default(),
+            user.check_cluster(Operation::Alter),
+        );
         if selection.is_none() && allowed.is_ok() && !is_unclean {
             let _ = self.client.balance_leaders().await;
         }

@@ -81,12 +81,16 @@ impl Mechanism {
             password.as_bytes(),
             &mut salted,
         );
+        self.salted_verifier(&salted, salt, iterations.get())
+    }
+
+    pub(crate) fn salted_verifier(self, salted: &[u8], salt: &[u8], iterations: u32) -> Verifier {
         Verifier {
             mechanism: self.name.into(),
-            iterations: iterations.get(),
+            iterations,
             salt: salt.to_vec(),
-            stored_key: self.hash(&self.sign(&salted, b"Client Key")),
-            server_key: self.sign(&salted, b"Server Key"),
+            stored_key: self.hash(&self.sign(salted, b"Client Key")),
+            server_key: self.sign(salted, b"Server Key"),
         }
     }
 

@@ -12,10 +12,9 @@ use kafka_protocol::messages::{
 };
 use ringwood_core::topology::{Level, replication_factor};
 use ringwood_net::client::admin::Change;
-use ringwood_net::security::Right;
 
 use crate::Broker;
-use crate::access::User;
+use crate::access::{Operation, User};
 use crate::configs::topic_entries;
 use crate::names::{check_topic, check_vacant};
 use crate::settings::{self, Settings};
@@ -74,7 +73,7 @@ impl Broker {
         topic: &NewTopic,
         is_dry_run: bool,
     ) -> Result<CreatableTopicResult, Error> {
-        user.check_topic(Right::Admin, &topic.name)?;
+        user.check_topic(Operation::Create, &topic.name)?;
         check_topic(&topic.name)?;
         let (count, factor) = match topic.assignments.first() {
             Some(_) if (topic.partitions, topic.replicas) != (i32::from(DEFAULT), DEFAULT) => {
@@ -99,6 +98,10 @@ impl Broker {
         let change = self.assign(change, topic, count as usize, factor.unsigned_abs().into())?;
         self.change(user, &change, is_dry_run).await?;
 
+        let result = CreatableTopicResult::default().with_topic_id(self.topic_id(&topic.name));
+        if !user.on_topic(Operation::DescribeConfigs, &topic.name) {
+            return Ok(result.with_topic_config_error_code(Code::TopicAuthorizationFailed.code()));
+        }
         let created = self
             .partition(&topic.name, 0)
             .await
@@ -116,8 +119,7 @@ impl Broker {
                     .with_value(it.value)
                     .with_config_source(it.config_source)
             });
-        Ok(CreatableTopicResult::default()
-            .with_topic_id(self.topic_id(&topic.name))
+        Ok(result
             .with_num_partitions(count)
             .with_replication_factor(replication_factor(voter_count, has_spare) as i16)
             .with_configs(Some(configs.collect())))
@@ -172,7 +174,7 @@ impl Broker {
         for (topic, unique) in by_name(topics) {
             let grown = async {
                 unique?;
-                user.check_topic(Right::Admin, &topic.name)?;
+                user.check_topic(Operation::Alter, &topic.name)?;
                 self.check_writable(&topic.name)?;
                 caught_up.clone()?;
                 let first = self.partition(&topic.name, 0).await?;
@@ -215,7 +217,7 @@ impl Broker {
                 .with_topic_id(id);
             let deleted = async {
                 let name = self.resolve(&topic).await?;
-                user.check_topic(Right::Admin, &name)?;
+                user.check_topic(Operation::Delete, &name)?;
                 self.check_writable(&name)?;
                 (result.name, result.topic_id) = (Some(text(&name)), self.topic_id(&name));
                 self.change(user, &Change::DeleteLogs(self.logs_of(&name)?), false)

@@ -19,9 +19,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ringwood_core::catalog::Catalog;
-use ringwood_core::catalog::access::UserReply;
 #[doc(inline)]
 pub use ringwood_core::catalog::access::UserView;
+use ringwood_core::catalog::access::acl::Acl;
+use ringwood_core::catalog::access::{QuotaRule, UserReply};
 #[doc(inline)]
 pub use ringwood_core::catalog::call::Accepted;
 use ringwood_core::catalog::call::{Local, Request};
@@ -37,6 +38,7 @@ use super::queue::Command;
 use super::reply::Reply;
 use super::{CatalogError, Client};
 use crate::security::Principal;
+use crate::security::audit::Actor;
 
 /// A node answers a query within this time, even if it has to wait for others that are down.
 const QUERY_TIME: Duration = Duration::from_secs(3);
@@ -87,6 +89,24 @@ impl Client {
         Self {
             on_behalf_of,
             ..self.clone()
+        }
+    }
+
+    /// Names the Kafka client that asks for this handle's changes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_kafka_client(mut self, actor: &Actor) -> Self {
+        self.kafka_client = actor.user.clone().map(|it| (it, actor.from.clone()).into());
+        self
+    }
+
+    /// All of them for an administrator, and otherwise those that name no other user.
+    #[doc(hidden)]
+    pub async fn acls_and_quotas(&self) -> Result<(Vec<Acl>, Vec<QuotaRule>), CatalogError> {
+        match self.query(Request::AclsAndQuotas).await {
+            // A node of an earlier release has neither.
+            Err(CatalogError::Refused(it)) if it.check == Check::Invalid => Ok(<_>::default()),
+            result => result,
         }
     }
 
@@ -212,7 +232,7 @@ impl Client {
             change: change.clone().with_settings(<_>::default()),
             if_version,
             on_behalf_of: self.on_behalf_of.as_deref().map(String::from),
-            kafka_client: None,
+            kafka_client: self.kafka_client.as_deref().cloned(),
         };
         let accepted: Accepted = self.shared().calls.call(request, CHANGE_TIME).await?;
         // The change has committed, whether or not this client has caught up.

@@ -91,6 +91,8 @@ pub struct Client {
     token: u64,
     /// The user for whom this handle makes changes.
     on_behalf_of: Option<Arc<str>>,
+    /// The name and address under which the audit trail records them.
+    kafka_client: Option<Arc<(String, String)>>,
 }
 
 #[derive(Debug)]
@@ -124,6 +126,7 @@ impl Client {
             }),
             token: 0,
             on_behalf_of: None,
+            kafka_client: None,
         }
     }
 

@@ -6,7 +6,8 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 
-use ringwood_core::catalog::access::UserReply;
+use ringwood_core::catalog::access::acl::Acl;
+use ringwood_core::catalog::access::{QuotaRule, UserReply};
 use ringwood_core::catalog::call::{Accepted, CallError};
 use ringwood_core::catalog::request::Stamp;
 use ringwood_core::catalog::{Catalog, Disk, Expiries, Obstacle, Operation, Overview, Plan};
@@ -62,6 +63,7 @@ replies! {
     (Option<Disk>, Option<Expiries>),
     (Answer, u64),
     (Option<LeaseInfo>, u64),
+    (Vec<Acl>, Vec<QuotaRule>),
     Vec<Election>,
     Vec<LeaseInfo>,
     Vec<LogSize>,

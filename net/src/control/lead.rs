@@ -140,7 +140,7 @@ impl Control {
                 deadline: stamp.now.after(REPLACE_TIMEOUT),
             };
             match self
-                .change(&me, clock::random_u64(), guard, &change, None)
+                .change(&me, None, clock::random_u64(), guard, &change, None)
                 .await
             {
                 Ok(accepted) => self

@@ -2,12 +2,13 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringwood_core::catalog::Action;
 use ringwood_core::id::ShardId;
 use ringwood_core::shard::observe::INFO_LABEL;
 use ringwood_core::topology::{CATALOG, Topology};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::clock;
@@ -16,10 +17,31 @@ use crate::shards::Shards;
 
 /// Reports in one entry, which must fit in a record.
 const SETTLED_COUNT_MAX: usize = 4096;
+/// How long users wait for a starting node to reach the catalog. It then serves them from its stored copy.
+const POLICY_WAIT: Duration = Duration::from_secs(10);
 
 impl Control {
-    /// Stores each new topology, and then gives it to the shards.
     pub(super) async fn publish(&self) {
+        tokio::join!(self.admit_users(), self.publish_topologies());
+    }
+
+    /// Lets users in once the shards have the changes that this node has missed.
+    async fn admit_users(&self) {
+        let stored = self.revision();
+        let caught_up = async {
+            while self.catch_up().await.is_err() {
+                sleep(RETRY_PAUSE).await;
+            }
+            let revision = self.revision();
+            self.until(|| revision == stored || self.applied_revision() >= revision)
+                .await;
+        };
+        let _ = timeout(POLICY_WAIT, caught_up).await;
+        self.setup.security.set_policy_ready();
+    }
+
+    /// Stores each new topology, and then gives it to the shards.
+    async fn publish_topologies(&self) {
         let key = |topology: &Topology| (topology.revision, topology.logs.contains_key(&CATALOG));
         let mut was_member = true;
         loop {

@@ -20,6 +20,7 @@ use super::{Control, TIMEOUT};
 use crate::clock;
 use crate::event_loop::Caller;
 use crate::gossip::MemberState;
+use crate::security::audit::{Actor, Kind};
 use crate::threading::lock;
 
 /// How long a request for an operation's progress waits for its end.
@@ -69,7 +70,7 @@ impl Control {
             }
         );
         let Some((id, guard @ None)) = request.as_write() else {
-            return self.dispatch(sender, request).await;
+            return self.dispatch(caller, sender, request).await;
         };
         if is_join && self.catalog().topology().level >= Level::V2 {
             let reason = "the joining node runs an older release than the cluster";
@@ -79,14 +80,47 @@ impl Control {
         }
         let origin = caller.origin(*id);
         *guard = Some(self.stamps.borrow().guard(clock::now(), origin));
-        self.dispatch(sender, request).await.map_err(|error| {
-            let stamp = self.catalog().stamp(clock::now());
-            self.stamps.borrow_mut().on_failure(stamp, origin, error)
-        })
+        self.dispatch(caller, sender, request)
+            .await
+            .map_err(|error| {
+                let stamp = self.catalog().stamp(clock::now());
+                self.stamps.borrow_mut().on_failure(stamp, origin, error)
+            })
     }
 
     async fn dispatch(
         self: &Rc<Self>,
+        caller: Caller,
+        sender: Principal,
+        request: Request,
+    ) -> Result<Vec<u8>, CallError> {
+        let mut actor = Actor::native(Some(&sender), caller.address);
+        if let Request::Apply {
+            kafka_client: Some(client),
+            ..
+        } = &request
+            && self.catalog().policy().allows(&sender, Need::Node)
+        {
+            actor = actor.relayed(client);
+        }
+        // The overview explains a missing quorum.
+        if matches!(sender, Principal::User(_)) && request != Request::Overview {
+            self.within(self.setup.security.await_policy()).await?;
+        }
+        let result = self.execute(&actor, sender, request).await;
+        if let Err(CallError::Refused(refusal)) = &result
+            && refusal.check == Check::Denied
+        {
+            self.setup
+                .security
+                .audit(Kind::Denial, &actor, &refusal.reason);
+        }
+        result
+    }
+
+    async fn execute(
+        self: &Rc<Self>,
+        actor: &Actor,
         sender: Principal,
         request: Request,
     ) -> Result<Vec<u8>, CallError> {
@@ -131,7 +165,7 @@ impl Control {
                 ..
             } => {
                 let accepted = self
-                    .change(&principal, id, guard, &change, if_version)
+                    .change(&principal, Some(actor), id, guard, &change, if_version)
                     .await?;
                 self.propagate().await;
                 encode(&accepted)

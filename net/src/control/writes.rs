@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use super::{Control, TIMEOUT};
 use crate::clock;
 use crate::config;
+use crate::security::audit::{Actor, Kind};
 
 /// How often a change is planned again because another one came first.
 const REPLAN_COUNT_MAX: usize = 16;
@@ -22,6 +23,7 @@ impl Control {
     async fn write(
         &self,
         by: Option<String>,
+        actor: Option<&Actor>,
         id: u64,
         guard: Guard,
         intent: Intent<'_>,
@@ -34,7 +36,13 @@ impl Control {
             let result = match prepared {
                 Ok(Prepared::Decided(outcome)) => Ok((Plan::default(), outcome)),
                 Ok(Prepared::Propose(plan, action)) => {
-                    match self.commit(by.clone(), id, *action).await.map(verdict) {
+                    let result = self.commit(by.clone(), id, *action).await.map(verdict);
+                    if let (Some(actor), Intent::Change(change, ..)) = (actor, intent)
+                        && matches!(result, Ok(Some(Ok(_))) | Err(CallError::Unknown))
+                    {
+                        self.audit(actor, change, &plan, result.is_ok());
+                    }
+                    match result {
                         Ok(None) => continue,
                         Ok(Some(result)) => result.map(|outcome| (plan, outcome)),
                         Err(error) => Err(error),
@@ -53,9 +61,34 @@ impl Control {
         Err(CallError::Unknown)
     }
 
+    /// A plan's summary lists only the first few rights, so each gets an event of its own.
+    fn audit(&self, actor: &Actor, change: &Change, plan: &Plan, is_certain: bool) {
+        let events = match change {
+            // The entry was a refusal.
+            _ if plan.summary.is_empty() => Vec::new(),
+            Change::Access(changes) => changes.iter().map(ToString::to_string).collect(),
+            Change::Grant { user, grants } => grants
+                .iter()
+                .map(|it| format!("grant {user} {it}"))
+                .collect(),
+            Change::Revoke { user, grants } => grants
+                .iter()
+                .map(|it| format!("revoke from {user} {it}"))
+                .collect(),
+            _ => vec![plan.summary.clone()],
+        };
+        let doubt = if is_certain { "" } else { "outcome unknown: " };
+        for what in events {
+            self.setup
+                .security
+                .audit(Kind::Change, actor, format_args!("{doubt}{what}"));
+        }
+    }
+
     pub(super) async fn change(
         &self,
         author: &Principal,
+        actor: Option<&Actor>,
         id: u64,
         guard: Guard,
         change: &Change,
@@ -69,7 +102,9 @@ impl Control {
         let busy = |_| CallError::Unavailable("the node is busy with other changes".into());
         let _planning = timeout(TIMEOUT, self.planning.lock()).await.map_err(busy)?;
         let intent = Intent::Change(change, &health, if_version);
-        let (plan, outcome) = self.write(author.author(), id, guard, intent).await?;
+        let (plan, outcome) = self
+            .write(author.author(), actor, id, guard, intent)
+            .await?;
         let operation = match outcome {
             Outcome::Operation(id) => Some(id),
             _ => None,
@@ -83,7 +118,10 @@ impl Control {
         guard: Guard,
         command: &Command,
     ) -> Result<(Answer, u64), CallError> {
-        match self.write(None, id, guard, Intent::Lease(command)).await? {
+        match self
+            .write(None, None, id, guard, Intent::Lease(command))
+            .await?
+        {
             (_, Outcome::Lease(answer)) => Ok((answer, self.catalog().offset())),
             _ => Err(CallError::Unknown),
         }

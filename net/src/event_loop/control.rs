@@ -1,6 +1,7 @@
 //! A shard's exchange with the node's control thread.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -77,6 +78,7 @@ pub type Elections = BTreeMap<NodeId, Vec<Election>>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Caller {
     pub(crate) shard: ShardId,
+    pub(crate) address: Option<IpAddr>,
     connection: ConnectionId,
     greeted_at: Nanos,
     size: usize,
@@ -117,6 +119,7 @@ impl ControlLink {
         &mut self,
         connection: ConnectionId,
         greeted_at: Nanos,
+        address: Option<IpAddr>,
         principal: Principal,
         call: Call,
     ) -> Result<(), &'static str> {
@@ -135,6 +138,7 @@ impl ControlLink {
                 Caller {
                     shard,
                     connection,
+                    address,
                     greeted_at,
                     size,
                 },
@@ -241,6 +245,7 @@ mod tests {
                     link.forward(
                         ConnectionId(id),
                         Nanos(0),
+                        None,
                         Principal::Anonymous,
                         Call {
                             request,
@@ -259,7 +264,10 @@ mod tests {
             body: vec![0; 1 << 20],
         };
         let node = Principal::Node("n1".into());
-        assert_eq!(link.forward(ConnectionId(4), Nanos(0), node, call), Ok(()));
+        assert_eq!(
+            link.forward(ConnectionId(4), Nanos(0), None, node, call),
+            Ok(())
+        );
         while let Ok(ShardEvent::Call(caller, ..)) = events.try_recv() {
             link.finish(caller);
         }

@@ -114,6 +114,7 @@ impl EventLoop {
         } = self;
         let routes = Routes {
             board: &self.board,
+            security: &self.security,
             control: &mut self.control,
             router,
             shard,

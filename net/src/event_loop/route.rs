@@ -1,5 +1,7 @@
 //! Routes each frame of an accepted connection to the shard, the control thread or gossip.
 
+use std::net::IpAddr;
+
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::frame::message::Message;
 use ringwood_core::frame::refusal::Refusal;
@@ -12,6 +14,8 @@ use ringwood_core::shard::{Effect, Effects, Input, Shard};
 
 use super::ControlLink;
 use crate::gossip::board::Board;
+use crate::security::audit::{Actor, Kind};
+use crate::security::{Principal, Security};
 use crate::transport::conn::{Connection, reply};
 
 /// The destinations of received frames.
@@ -19,6 +23,7 @@ pub(super) struct Routes<'a> {
     pub(super) router: &'a mut Router,
     pub(super) shard: &'a mut Shard,
     pub(super) board: &'a Board,
+    pub(super) security: &'a Security,
     pub(super) control: &'a mut ControlLink,
 }
 
@@ -46,14 +51,32 @@ impl Routes<'_> {
     ) -> Result<Option<Greeted>, Refusal> {
         let Self {
             board,
+            security,
             control,
             router,
             shard,
         } = self;
         let (mut frame_count, mut greeted) = (0, None);
         let mut is_greeting = connection.is_handshaking();
+        let is_early = matches!(
+            connection.remote.credential,
+            Credential::Accepted(Principal::User(_))
+        ) && !security.is_policy_ready();
         while let Some(received) = connection.assembler.next_any()? {
-            match guard.check(&mut connection.remote, is_greeting, &received) {
+            let verdict = guard.check(&mut connection.remote, is_greeting, &received);
+            if let Some(cause) = connection.remote.denial.take() {
+                let kind = if is_greeting {
+                    Kind::FailedLogin
+                } else {
+                    Kind::Denial
+                };
+                security.audit(
+                    kind,
+                    &actor(&connection.remote.credential, connection.address),
+                    cause,
+                );
+            }
+            match verdict {
                 Verdict::Allow => {}
                 Verdict::Reply(frame) => {
                     effects.list.push(reply(id, frame));
@@ -67,6 +90,23 @@ impl Routes<'_> {
                 }
             }
             match received {
+                // The user may have been deleted while this node was down. Its client tries again.
+                Received::V1(ref frame)
+                    if is_early
+                        && !matches!(
+                            frame.message(),
+                            Ok(Message::Hello(_) | Message::StatusRequest(_))
+                        ) =>
+                {
+                    let input = Input::ConnectionRefused {
+                        connection: id,
+                        reason: RefusedReason::Overloaded,
+                        detail: "the node is catching up with the catalog",
+                    };
+                    shard.step(now, input, effects);
+                    connection.assembler.abandon();
+                    break;
+                }
                 Received::V1(ref frame) => {
                     if is_greeting && let Some(owner) = router.owner(frame) {
                         connection.assembler.hold_back();
@@ -94,9 +134,13 @@ impl Routes<'_> {
                     let Credential::Accepted(principal) = &connection.remote.credential else {
                         unreachable!("the guard refuses all other connections")
                     };
-                    if let Err(detail) =
-                        control.forward(id, connection.greeted_at, principal.clone(), call)
-                    {
+                    if let Err(detail) = control.forward(
+                        id,
+                        connection.greeted_at,
+                        connection.address,
+                        principal.clone(),
+                        call,
+                    ) {
                         let input = Input::ConnectionRefused {
                             connection: id,
                             reason: RefusedReason::Overloaded,
@@ -112,6 +156,15 @@ impl Routes<'_> {
                 match shard.gate(id) {
                     Some(Gate::Lane(lane)) => {
                         connection.admit(now, lane);
+                        if let user @ Credential::Accepted(Principal::User(_)) =
+                            &connection.remote.credential
+                        {
+                            security.audit(
+                                Kind::Login,
+                                &actor(user, connection.address),
+                                "certificate",
+                            );
+                        }
                         is_greeting = false;
                         greeted = Some(match lane {
                             Lane::Client => Greeted::Client,
@@ -132,5 +185,12 @@ impl Routes<'_> {
         }
         connection.on_frames_taken(now, frame_count);
         Ok(greeted)
+    }
+}
+
+fn actor(credential: &Credential, address: Option<IpAddr>) -> Actor {
+    match credential {
+        Credential::Accepted(principal) => Actor::native(Some(principal), address),
+        Credential::Plaintext | Credential::NoCertificate => Actor::native(None, address),
     }
 }

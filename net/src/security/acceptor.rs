@@ -22,8 +22,9 @@ use tokio::task::{AbortHandle, spawn_blocking, yield_now};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use super::audit::{Actor, Kind};
 use super::tls::RELOAD_INTERVAL;
-use super::{Security, Session, Tls, explain};
+use super::{Principal, Security, Session, Tls, explain};
 use crate::clock;
 use crate::pipe::Carrier;
 use crate::ring::Socket;
@@ -141,6 +142,12 @@ async fn accept(listener: TcpListener, plan: &Plan) {
             if let Ok(Ok(handover)) =
                 timeout(HANDSHAKE_TIMEOUT, handshake(stream, from.ip(), &security)).await
             {
+                // The user may be new. A known one is greeted at once, since clients wait only briefly for that.
+                if let Credential::Accepted(user @ Principal::User(_)) = &handover.credential
+                    && !security.allows_status(user)
+                {
+                    security.await_policy().await;
+                }
                 hand_over(handover);
             }
         });
@@ -172,6 +179,7 @@ async fn handshake(stream: TcpStream, from: IpAddr, security: &Security) -> io::
             }
             Err((error, mut stream)) => {
                 if let Some(cause) = explain::handshake_failure(&error) {
+                    security.audit(Kind::FailedLogin, &Actor::native(None, Some(from)), &cause);
                     security.report_refusal("connection", from, &cause);
                     // Closing with unread input would reset the connection, and could lose the alert.
                     stream.shutdown().await?;

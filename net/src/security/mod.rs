@@ -15,6 +15,8 @@
 //! ```
 
 pub(crate) mod acceptor;
+#[doc(hidden)]
+pub mod audit;
 mod certificate;
 mod explain;
 #[doc(hidden)]
@@ -36,6 +38,7 @@ use ringwood_core::router::guard::Credential;
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use rustls::pki_types::CertificateDer;
 use rustls::{ServerConfig, ServerConnection};
+use tokio::sync::watch;
 
 #[doc(hidden)]
 pub use self::certificate::NODE_UNIT;
@@ -72,6 +75,9 @@ struct Shared {
     tls: Option<Tls>,
     mode: TlsMode,
     policy: Mutex<Arc<Policy>>,
+    /// See [`Security::await_policy`].
+    is_policy_ready: watch::Sender<bool>,
+    trail: Mutex<audit::Trail>,
     gossip_key: Option<Key>,
     notices: Notices,
     reported_at: Mutex<Option<Instant>>,
@@ -90,6 +96,8 @@ impl Security {
             tls,
             mode,
             policy,
+            is_policy_ready: watch::Sender::new(false),
+            trail: Mutex::default(),
             gossip_key: gossip_key.cloned(),
             notices,
             reported_at,
@@ -152,6 +160,21 @@ impl Security {
     #[must_use]
     pub fn policy(&self) -> Arc<Policy> {
         Arc::clone(&lock(&self.0.policy))
+    }
+
+    /// Waits until a node that has just started knows of the users that changed while it was down, or has
+    /// given up on the catalog.
+    #[doc(hidden)]
+    pub async fn await_policy(&self) {
+        let _ = self.0.is_policy_ready.subscribe().wait_for(|it| *it).await;
+    }
+
+    pub(crate) fn is_policy_ready(&self) -> bool {
+        *self.0.is_policy_ready.borrow()
+    }
+
+    pub(crate) fn set_policy_ready(&self) {
+        self.0.is_policy_ready.send_replace(true);
     }
 
     /// The secret from which the SCRAM salts of unknown users are made. It is derived from the gossip key,

@@ -3,6 +3,7 @@
 mod budget;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use bytes::Bytes;
 use ringwood_core::InlineVec;
@@ -57,6 +58,8 @@ pub(crate) struct Connection {
     pub(crate) outbox: Outbox,
     pub(crate) tls: Option<Session>,
     pub(crate) remote: Remote,
+    /// `None` for a client in this process.
+    pub(crate) address: Option<IpAddr>,
     pub(crate) assembler: Assembler<Chunk>,
     receive_token: Token,
     timeouts: Timeouts,
@@ -121,6 +124,13 @@ impl Connections {
         let mut assembler = Assembler::new(TagPolicy::ExactOrHello(self.tag));
         assembler.set_gate(Gate::Hello);
         let connection = Connection {
+            address: match &carrier {
+                // A socket that was reset no longer has one.
+                Carrier::Socket(socket) => {
+                    Some(socket.peer_address().map_or([0; 4].into(), |it| it.ip()))
+                }
+                Carrier::Pipe(_) => None,
+            },
             carrier,
             outbox: Outbox::new(),
             tls: None,

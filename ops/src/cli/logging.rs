@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 
 use clap::ValueEnum;
 use ringwood_core::shard::observe::INFO_LABEL;
+use ringwood_net::security::audit::{Actor, Event};
 use tracing::level_filters::LevelFilter;
 
 use super::streams;
@@ -98,8 +99,9 @@ pub(super) fn log(message: &str) -> bool {
     true
 }
 
-/// Logs a node's notices. Only planned events are not warnings.
+/// Logs a node's audit events and notices. Only planned events are not warnings.
 pub(crate) fn log_notices(node: &ringwood_net::Node) {
+    log_audit_events(node);
     for notice in node.take_notices() {
         if let Some(text) = notice.strip_prefix(INFO_LABEL) {
             tracing::info!(node = node.name(), "{}", one_line(text));
@@ -107,6 +109,24 @@ pub(crate) fn log_notices(node: &ringwood_net::Node) {
         }
         let text = notice.strip_prefix("warning: ").unwrap_or(&notice);
         tracing::warn!(node = node.name(), "{}", one_line(text));
+    }
+}
+
+/// Both formats quote and escape the fields.
+fn log_audit_events(node: &ringwood_net::Node) {
+    let (events, node) = (node.security().take_audit_events(), node.name());
+    for Event { kind, actor, what } in events.list {
+        let Actor {
+            user,
+            from,
+            port,
+            via,
+        } = actor;
+        let event = kind.name();
+        tracing::info!(node, event, user, from, port, via, what, "audit");
+    }
+    for (kind, dropped) in events.dropped {
+        tracing::warn!(node, event = kind.name(), dropped, "audit");
     }
 }
 

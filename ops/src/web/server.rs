@@ -150,6 +150,9 @@ async fn open(stream: TcpStream, from: SocketAddr, security: Option<Security>, r
         Ok(Ok(stream)) => {
             let chain = stream.get_ref().1.peer_certificates();
             let principal = security.principal(chain.unwrap_or_default());
+            if principal.is_some() {
+                security.await_policy().await;
+            }
             serve(stream, Transport::Tls(principal), routes).await;
         }
         Ok(Err(error)) => {

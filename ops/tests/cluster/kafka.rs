@@ -11,7 +11,7 @@ mod large;
 mod leaders;
 mod listeners;
 mod memory;
-mod oracle;
+pub(crate) mod oracle;
 pub(crate) mod placement;
 mod produce;
 mod programs;

@@ -1,5 +1,6 @@
 //! TLS and access control.
 
+mod acls;
 mod backup;
 mod certificates;
 mod embedded;

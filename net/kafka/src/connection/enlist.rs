@@ -8,12 +8,11 @@ use std::time::Duration;
 use ringwood_core::id::GroupId;
 use ringwood_core::log::block::batch::{Batch, TRANSACTIONAL};
 use ringwood_core::topology::Level;
-use ringwood_net::security::Right;
 use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::Broker;
-use crate::access::User;
+use crate::access::{Kind, Operation, User};
 use crate::group::calls::{Call, decode_answer};
 use crate::names::log_name;
 use crate::wire::Code;
@@ -41,7 +40,7 @@ impl Enlisted {
         let id = request.transactional_id.as_ref().filter(|id| {
             request.adds_partitions
                 && broker.topology().level >= Level::V3
-                && user.check_transactional_id(Right::Append, id).is_ok()
+                && user.may(Operation::Write, Kind::TransactionalId, id)
         });
         let Some(id) = id.cloned() else {
             return Ok(());
@@ -49,7 +48,7 @@ impl Enlisted {
         let (mut producer, mut logs) = (None, BTreeSet::new());
         for (topic, partitions) in &request.topics {
             let name = broker.resolve(topic).await.ok();
-            let Some(name) = name.filter(|it| user.on_topic(Right::Append, it)) else {
+            let Some(name) = name.filter(|it| user.on_topic(Operation::Write, it)) else {
                 continue;
             };
             let names = partitions.iter().map(|it| log_name(&name, it.0));

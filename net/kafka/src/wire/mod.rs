@@ -1,5 +1,6 @@
 //! Decodes what clients send. Every length and count is checked before memory is allocated for it.
 
+pub(crate) mod access;
 pub(crate) mod batch;
 pub(crate) mod consumer;
 pub(crate) mod fetch;

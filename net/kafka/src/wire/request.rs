@@ -1,5 +1,5 @@
-//! Decodes requests, except those about groups and transactions. Trailing fields that do not affect the answer are
-//! not read.
+//! Decodes requests, except those about groups, transactions and access. Trailing fields that do not affect the answer
+//! are not read.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use kafka_protocol::messages::ApiKey;
 use uuid::Uuid;
 
 use super::reader::Reader;
-use super::{group, transaction};
+use super::{access, group, transaction};
 
 /// Each API with its lowest and highest version.
 const VERSIONS: &[(ApiKey, i16, i16)] = &[
@@ -34,16 +34,11 @@ const VERSIONS: &[(ApiKey, i16, i16)] = &[
     (ApiKey::ElectLeaders, 0, 2),
     (ApiKey::AlterPartitionReassignments, 0, 1),
     (ApiKey::ListPartitionReassignments, 0, 0),
-    (ApiKey::DescribeAcls, 0, 3),
-    (ApiKey::CreateAcls, 0, 3),
-    (ApiKey::DeleteAcls, 0, 3),
     // Clients infer a broker's release from the APIs that it lists, and Kafka 1.1 has these.
     (ApiKey::CreateDelegationToken, 1, 3),
     (ApiKey::RenewDelegationToken, 1, 2),
     (ApiKey::ExpireDelegationToken, 1, 2),
     (ApiKey::DescribeDelegationToken, 1, 3),
-    (ApiKey::DescribeClientQuotas, 0, 1),
-    (ApiKey::DescribeUserScramCredentials, 0, 0),
     // Served from version 1. librdkafka does not log in unless version 0 is listed.
     (ApiKey::SaslHandshake, 0, 1),
     (ApiKey::SaslAuthenticate, 0, 2),
@@ -55,7 +50,12 @@ pub(crate) const STREAMS_HEARTBEAT: i16 = 88;
 pub(crate) const STREAMS_VERSION: i16 = 0;
 
 pub(crate) fn versions() -> impl Iterator<Item = (ApiKey, i16, i16)> {
-    let all = [VERSIONS, group::VERSIONS, transaction::VERSIONS];
+    let all = [
+        VERSIONS,
+        access::VERSIONS,
+        group::VERSIONS,
+        transaction::VERSIONS,
+    ];
     all.into_iter().flatten().copied()
 }
 
@@ -178,13 +178,9 @@ pub(crate) enum Query {
         topics: ByPartition<Option<Vec<i32>>>,
     },
     ListReassignments(Selection),
-    /// Any request about ACLs, with the number of its entries.
-    Acls(usize),
     /// Any request about them.
     DelegationTokens,
-    DescribeQuotas,
-    /// No names stand for all users.
-    DescribePasswords(Vec<String>),
+    Access(access::Request),
     Group(group::Request),
     Transaction(transaction::Request),
 }
@@ -410,15 +406,12 @@ fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
             topics: by_partition(r, |r| r.nullable_array(Reader::i32))?,
         },
         ApiKey::ListPartitionReassignments => Query::ListReassignments(r.i32().and(selection(r))?),
-        ApiKey::DescribeAcls => Query::Acls(0),
-        ApiKey::CreateAcls | ApiKey::DeleteAcls => Query::Acls(r.count()?.unwrap_or(0)),
         ApiKey::CreateDelegationToken
         | ApiKey::RenewDelegationToken
         | ApiKey::ExpireDelegationToken
         | ApiKey::DescribeDelegationToken => Query::DelegationTokens,
-        ApiKey::DescribeClientQuotas => Query::DescribeQuotas,
-        ApiKey::DescribeUserScramCredentials => {
-            Query::DescribePasswords(r.structs(Reader::string)?)
+        _ if access::VERSIONS.iter().any(|it| it.0 == key) => {
+            Query::Access(access::decode(key, r)?)
         }
         _ if transaction::VERSIONS.iter().any(|it| it.0 == key) => {
             Query::Transaction(transaction::decode(key, r)?)

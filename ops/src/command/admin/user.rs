@@ -4,11 +4,11 @@ use std::io::{IsTerminal, Read};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ringwood_core::catalog::access::{USER_NAME_SIZE_MAX, is_valid_user_name};
-use ringwood_net::client::admin::{Change, UserView};
+use ringwood_core::catalog::access::{Selector, USER_NAME_SIZE_MAX, is_valid_user_name};
+use ringwood_net::client::admin::Change;
 use ringwood_net::clock;
 use ringwood_net::security::{Grant, Resource, Right};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{Ask, Flags, print};
 use crate::cli::exit::{Exit, Failure};
@@ -22,7 +22,7 @@ const PASSWORD_SIZE_MAX: usize = 1024;
 /// List users, and change their grants and passwords
 ///
 /// A user is the common name (CN) of a certificate, or a SASL user name on the Kafka port. Without a
-/// grant, a user may do nothing. Grants do not apply to plaintext connections.
+/// grant or a Kafka ACL, a user may do nothing. Grants do not apply to plaintext connections.
 #[derive(Debug, clap::Args)]
 #[command(
     verbatim_doc_comment,
@@ -40,7 +40,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Subcommand {
-    /// List the users and their grants; only an administrator sees other users
+    /// List the users with their grants, Kafka ACLs and quotas; only an administrator sees other users
     List,
     /// Give a user rights on all names that start with a prefix
     Grant(Grants),
@@ -58,7 +58,7 @@ enum Subcommand {
         #[arg(long)]
         remove: bool,
     },
-    /// Remove a user's grants and password
+    /// Remove a user's grants, ACLs and password
     Delete {
         /// The user
         #[arg(value_parser = parse_user)]
@@ -127,16 +127,7 @@ impl Grants {
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let (change, flags, ask) = match args.subcommand {
-        Subcommand::List => {
-            return print_users(
-                global,
-                &connect::open(global)
-                    .await?
-                    .users()
-                    .await
-                    .map_err(catalog_failure)?,
-            );
-        }
+        Subcommand::List => return list(global).await,
         Subcommand::Password {
             user,
             generate,
@@ -243,9 +234,12 @@ fn parse_password(bytes: &[u8]) -> Result<String, String> {
     }
 }
 
-fn print_users(global: &Global, users: &[UserView]) -> Result<Exit, Failure> {
+async fn list(global: &Global) -> Result<Exit, Failure> {
+    let client = connect::open(global).await?;
+    let users = client.users().await.map_err(catalog_failure)?;
+    let (acls, quotas) = client.acls_and_quotas().await.map_err(catalog_failure)?;
     let mut table = output::table(&["USER", "PASSWORD", "GRANTS"]);
-    for user in users {
+    for user in &users {
         let grants: Vec<_> = user.grants.iter().map(Grant::to_string).collect();
         let grants = if grants.is_empty() {
             "-".into()
@@ -258,14 +252,39 @@ fn print_users(global: &Global, users: &[UserView]) -> Result<Exit, Failure> {
             &grants,
         ]);
     }
-    let users: Vec<Value> = users
-        .iter()
-        .map(|it| json!({ "name": it.name, "has_password": it.has_password, "grants": it.grants }))
-        .collect();
+    let mut acl_table = output::table(&["USER", "KAFKA ACL"]);
+    acl_table.add_rows(acls.iter().map(|it| [it.user.clone(), it.to_string()]));
+    let mut quota_table = output::table(&["KAFKA QUOTA OF", "ON", "BYTES/S"]);
+    quota_table.add_rows(quotas.iter().map(|it| {
+        [
+            it.entity.to_string(),
+            it.direction.to_string(),
+            it.bytes_per_second.to_string(),
+        ]
+    }));
+    let mut text = output::table_text(&mut table);
+    for mut table in [acl_table, quota_table]
+        .into_iter()
+        .filter(|it| !it.is_empty())
+    {
+        text = text + "\n" + &output::table_text(&mut table);
+    }
+    let users = Vec::from_iter(users.iter().map(
+        |it| json!({ "name": it.name, "has_password": it.has_password, "grants": it.grants }),
+    ));
+    let part = |it: &Selector| (*it != Selector::Absent).then(|| json!({ "name": it.name() }));
+    let quotas = Vec::from_iter(quotas.iter().map(|it| {
+        json!({
+            "user": part(&it.entity.user),
+            "client_id": part(&it.entity.client),
+            "direction": it.direction,
+            "bytes_per_second": it.bytes_per_second.to_string(),
+        })
+    }));
     print(
         global,
-        &json!({ "schema": "ringwood.users/v1", "users": users }),
-        &output::table_text(&mut table),
+        &json!({ "schema": "ringwood.users/v1", "users": users, "acls": acls, "quotas": quotas }),
+        &text,
     )
 }
 

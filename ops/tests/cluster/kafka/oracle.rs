@@ -32,7 +32,7 @@ fn accepted() -> BTreeMap<&'static str, &'static str> {
     results(DIFFERENCES.lines().filter_map(|it| it.strip_prefix("    ")))
 }
 
-fn java(jars: &Path, args: &str) -> Command {
+pub(crate) fn java(jars: &Path, args: &str) -> Command {
     let classes = jars.with_file_name("classes");
     let mut java = command("java", "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp");
     java.arg(format!("{}:{}/*", classes.display(), jars.display()));
@@ -62,7 +62,7 @@ fn assert_results(actual: &str, expected: &BTreeMap<&str, &str>) {
     assert!(wrong.is_empty(), "{wrong}");
 }
 
-fn is_rewriting() -> bool {
+pub(crate) fn is_rewriting() -> bool {
     std::env::var_os("RINGWOOD_REWRITE").is_some()
 }
 
@@ -78,12 +78,20 @@ fn ringwood_answers_as_kafka_does_but_for_the_listed_differences() {
 
 /// Starts one Apache Kafka broker in `dir`, and returns its address too.
 pub(super) fn start_apache_kafka(jars: &Path, dir: &Path) -> (Served, String) {
+    start_apache_kafka_with(jars, dir, "")
+}
+
+pub(crate) fn start_apache_kafka_with(
+    jars: &Path,
+    dir: &Path,
+    more_settings: &str,
+) -> (Served, String) {
     let (broker, controller) = (unused_address(), unused_address());
     let settings = std::fs::read_to_string(source("java/broker.properties")).unwrap()
         + &format!(
             "listeners=PLAINTEXT://{broker},CONTROLLER://{controller}\n\
              controller.quorum.voters=987654321@{controller}\n\
-             log.dirs=data\n"
+             log.dirs=data\n{more_settings}"
         );
     std::fs::write(dir.join("settings"), settings).unwrap();
     let format = "kafka.tools.StorageTool format -t AAAAAAAAAAAAAAAAAAAAAg -c settings";

@@ -3,6 +3,7 @@
 //! A seed draws a mix of features, data and faults. Clients run on their own threads, and the test's
 //! thread acts as the operator. A seed fixes the choices, but not their timing.
 
+mod access;
 mod audit;
 mod cluster;
 mod consumers;

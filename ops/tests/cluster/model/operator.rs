@@ -14,6 +14,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use super::access::Access;
 use super::cluster::{Cluster, binary};
 use super::data::{LARGE_SIZE_MAX, Record, pick};
 use super::kafka::partition_of;
@@ -23,7 +24,7 @@ use super::settings::Settings;
 use super::{DURATION, Era, LOGS, TOPICS, World, audit, lock};
 use crate::kafka::placement::{describe, reassign, reassignments};
 use crate::kafka::raw::Raw;
-use crate::nodes::{eventually, unused_address};
+use crate::nodes::{CURRENT, eventually, unused_address};
 use crate::{feed, stderr, tempdir};
 
 enum Fault {
@@ -51,6 +52,7 @@ pub(super) struct Operator<'a> {
     running_backup: Option<JoinHandle<Result<Backup, String>>>,
     /// Those of the present cluster and topics.
     backups: Vec<Backup>,
+    access: Access,
 }
 
 impl<'a> Operator<'a> {
@@ -65,6 +67,7 @@ impl<'a> Operator<'a> {
             home: tempdir(),
             running_backup: None,
             backups: Vec::new(),
+            access: Access::new(<_>::default()),
         }
     }
 
@@ -118,13 +121,14 @@ impl<'a> Operator<'a> {
         let mut disaster_at = mix
             .disaster
             .then(|| DURATION.mul_f64(0.5 + self.rng.f64() / 3.0));
+        self.change_access();
         while began.elapsed() < DURATION || disaster_at.is_some() {
             self.world.attempt(|_| self.check_nodes());
             if self.fault.is_some() && self.rng.u8(..3) == 0 {
                 self.heal();
             }
             let is_new = self.old_nodes.is_empty();
-            match self.rng.u8(..20) {
+            match self.rng.u8(..22) {
                 _ if is_new && disaster_at.take_if(|it| began.elapsed() > *it).is_some() => {
                     self.lose_and_restore();
                 }
@@ -138,6 +142,7 @@ impl<'a> Operator<'a> {
                 16 if mix.member_changes && is_new => self.replace_node(),
                 17 if is_new => self.reassign(),
                 18 | 19 => self.move_coordinator(),
+                20.. => self.change_access(),
                 _ => {}
             }
             std::thread::sleep(Duration::from_millis(self.rng.u64(100..600)));
@@ -229,6 +234,16 @@ impl<'a> Operator<'a> {
             self.run("cluster upgrade");
             self.world.has_old_nodes.store(false, Ordering::Relaxed);
         }
+    }
+
+    fn change_access(&mut self) {
+        if matches!(self.fault, Some(Fault::Filled(_))) {
+            self.heal();
+        }
+        self.world.note("change users");
+        let is_upgraded = self.old_nodes.is_empty() && binary() == CURRENT;
+        self.access
+            .change(self.cluster.fleet(), &mut self.rng, is_upgraded);
     }
 
     fn change_settings(&mut self) {
@@ -401,7 +416,7 @@ impl<'a> Operator<'a> {
         addresses: &[String],
         brokers: &[String],
         reference: &Mutex<Reference>,
-    ) -> (Cluster, Session) {
+    ) -> (Cluster, Session, Access) {
         let backup = self.rng.choice(&self.backups).unwrap();
         self.world.note(format_args!(
             "restore backup {} on {} nodes",
@@ -412,14 +427,15 @@ impl<'a> Operator<'a> {
         let mut cluster = Cluster::restore(location, addresses, &args, brokers);
         let session = Session::connect(cluster.fleet().endpoints(), Era::default()).unwrap();
         lock(reference).restore(backup.time.clone(), restored_at, &backup.ends);
-        (cluster, session)
+        let access = self.access.check(cluster.fleet(), backup.time.clone());
+        (cluster, session, access)
     }
 
     /// Restores a backup beside the running cluster, and reads it before and after its cleaner has looked.
     fn drill(&mut self) {
         self.heal();
         let reference = Mutex::new(self.world.reference().clone());
-        let (_cluster, session) = self.restore(
+        let (_cluster, session, _) = self.restore(
             &self.location(),
             &[unused_address()],
             &[unused_address()],
@@ -451,8 +467,9 @@ impl<'a> Operator<'a> {
         let old_end = world.reference().log(LOGS[0]).end();
         let addresses = self.cluster.fleet().endpoints();
         self.cluster.fleet().running.clear();
-        let (cluster, _) = self.restore(&location, &addresses, &world.brokers, &world.reference);
-        *self.cluster = cluster;
+        let (cluster, _, access) =
+            self.restore(&location, &addresses, &world.brokers, &world.reference);
+        (*self.cluster, self.access) = (cluster, access);
         self.backups.clear();
         let end = world.reference().log(LOGS[0]).restored_end;
         let group_end = end.min(*lock(&world.group_end));
@@ -475,6 +492,8 @@ impl<'a> Operator<'a> {
         let world = self.world;
         world.note("the clients have finished");
         self.cluster.fleet().await_health();
+        self.access
+            .check(self.cluster.fleet(), Instant::now()..Instant::now());
         let connect = |era| Session::connect(lock(&world.endpoints).clone(), era);
         let mut session = world.persist("connecting", connect);
         for (topic, logs) in TOPICS {

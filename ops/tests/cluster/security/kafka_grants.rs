@@ -23,6 +23,7 @@ macro_rules! new {
         it
     }};
 }
+pub(super) use new;
 
 struct Roles {
     connections: Vec<(&'static str, Raw)>,
@@ -145,6 +146,27 @@ fn check_topic_requests(roles: &mut Roles) {
         new!(IncrementalAlterConfigsRequest, resources: vec![it]),
     );
     roles.check("admin", 0, new!(DescribeUserScramCredentialsRequest));
+    roles.check(
+        "admin",
+        0,
+        new!(AlterUserScramCredentialsRequest, deletions: vec![<_>::default()]),
+    );
+    roles.check(
+        "admin",
+        1,
+        new!(AlterClientQuotasRequest, entries: vec![<_>::default()]),
+    );
+    roles.check("admin", 3, new!(DescribeAclsRequest));
+    roles.check(
+        "admin",
+        3,
+        new!(CreateAclsRequest, creations: vec![<_>::default()]),
+    );
+    roles.check(
+        "admin",
+        3,
+        new!(DeleteAclsRequest, filters: vec![<_>::default()]),
+    );
 }
 
 fn check_consumer_requests(roles: &mut Roles) {
@@ -307,9 +329,6 @@ fn every_request_checks_the_grants_of_the_moment() {
         ApiKey::FindCoordinator,
         ApiKey::DescribeCluster,
         ApiKey::ListPartitionReassignments,
-        ApiKey::DescribeAcls,
-        ApiKey::CreateAcls,
-        ApiKey::DeleteAcls,
         ApiKey::DescribeClientQuotas,
         ApiKey::CreateDelegationToken,
         ApiKey::RenewDelegationToken,

@@ -7,19 +7,12 @@ use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::{DeleteGroupsResponse, DescribeGroupsResponse, ListGroupsResponse};
-use ringwood_core::catalog::access::Right;
 
-use super::authorize;
 use crate::Broker;
-use crate::access::User;
+use crate::access::{Operation, User};
 use crate::group::membership::{Membership, State};
 use crate::group::table::Groups;
 use crate::wire::{Code, code, text};
-
-/// The bits of Kafka's ACL operations: READ, DESCRIBE and DESCRIBE_CONFIGS.
-const READ_OPERATIONS: i32 = 1 << 3 | 1 << 8 | 1 << 10;
-/// DELETE and ALTER_CONFIGS.
-const ADMIN_OPERATIONS: i32 = 1 << 6 | 1 << 11;
 
 impl Broker {
     pub(super) async fn list_groups(
@@ -30,9 +23,10 @@ impl Broker {
     ) -> ListGroupsResponse {
         let states: BTreeSet<String> = states.iter().map(|it| it.trim().to_lowercase()).collect();
         let types: BTreeSet<String> = types.iter().map(|it| it.to_lowercase()).collect();
+        let sees_all = user.on_cluster(Operation::Describe);
         let listed = self.coordinator.peek(|groups| {
             let all = groups.by_name.iter();
-            all.filter(|(name, _)| user.on_group(Right::Read, name))
+            all.filter(|(name, _)| sees_all || user.on_group(Operation::Describe, name))
                 .map(|(name, it)| listed(name, &it.membership))
                 .filter(|it| types.is_empty() || types.contains(it.group_type.as_str()))
                 .filter(|it| states.is_empty() || states.contains(&it.group_state.to_lowercase()))
@@ -57,14 +51,14 @@ impl Broker {
         let describe_all = |groups: Result<&Groups, Code>| {
             let mut seen = BTreeSet::new();
             let all = names.iter().filter(|name| seen.insert(*name)).map(|name| {
-                let found = authorize(user, Right::Read, name).and(groups);
+                let found = user.check_group(Operation::Describe, name).and(groups);
                 let mut group = match found.map(|groups| groups.by_name.get(name)) {
                     Ok(Some(it)) if it.membership.consumers.is_none() => described(&it.membership),
                     Ok(_) => missing(name, version),
                     Err(code) => DescribedGroup::default().with_error_code(code.code()),
                 };
                 if wants_operations && group.error_code == 0 {
-                    group.authorized_operations = operations(user, name);
+                    group.authorized_operations = user.group_operations(name);
                 }
                 group.with_group_id(text(name))
             });
@@ -84,7 +78,9 @@ impl Broker {
         let delete_all = |delete: &mut dyn FnMut(&str) -> Result<(), Code>| {
             let mut seen = BTreeSet::new();
             let results = names.iter().filter(|name| seen.insert(*name)).map(|name| {
-                let result = authorize(user, Right::Admin, name).and_then(|()| delete(name));
+                let result = user
+                    .check_group(Operation::Delete, name)
+                    .and_then(|()| delete(name));
                 DeletableGroupResult::default()
                     .with_group_id(text(name))
                     .with_error_code(code(&result))
@@ -94,13 +90,6 @@ impl Broker {
         let response = (self.coordinator)
             .with(|it| Ok(delete_all(&mut |name| it.delete(name, Instant::now()))));
         (response.await).unwrap_or_else(|code| delete_all(&mut |_| Err(code)))
-    }
-}
-
-pub(super) fn operations(user: &User, group: &str) -> i32 {
-    match user.on_group(Right::Admin, group) {
-        true => READ_OPERATIONS | ADMIN_OPERATIONS,
-        false => READ_OPERATIONS,
     }
 }
 

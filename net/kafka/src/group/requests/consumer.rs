@@ -14,14 +14,12 @@ use kafka_protocol::messages::consumer_group_heartbeat_response::{Assignment, To
 use kafka_protocol::messages::{
     ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatResponse, ShareGroupHeartbeatResponse,
 };
-use ringwood_core::catalog::access::Right;
 use ringwood_core::topology::Level;
 use ringwood_net::clock;
 
-use super::admin::operations;
-use super::{authorize, owner};
+use super::owner;
 use crate::Broker;
-use crate::access::User;
+use crate::access::{Operation, User};
 use crate::group::consumer::{Answer, Consumers, Sender, Topics};
 use crate::group::table::Groups;
 use crate::wire::consumer::{Heartbeat, JOIN, PARK, Part};
@@ -39,7 +37,10 @@ impl Broker {
     }
 
     fn check_subscribable(&self, user: &User, topic: &str) -> Result<(), Code> {
-        (self.viewed_log(topic)).map_or_else(|| user.check_visible(topic), |_| Ok(()))
+        let view = self
+            .viewed_log(topic)
+            .filter(|_| user.on_view(Operation::Describe));
+        view.map_or_else(|| user.check_topic(Operation::Describe, topic), |_| Ok(()))
     }
 
     pub(super) async fn consumer_heartbeat(
@@ -93,7 +94,7 @@ impl Broker {
     ) -> Result<Answer, Error> {
         const CAUSE: &str =
             "group.protocol=consumer needs feature level 3; run `ringwood cluster upgrade`";
-        authorize(user, Right::Read, &request.group)?;
+        user.check_group(Operation::Read, &request.group)?;
         // A member that has an epoch is proof of the level, even if this node has yet to learn of it.
         if request.epoch == JOIN && self.topology().level < Level::V3 {
             self.report(peer, &format!("refused a request: {CAUSE}"));
@@ -108,7 +109,10 @@ impl Broker {
                 host: &format!("/{peer}"),
                 session_timeout: self.settings.session_timeout,
                 topics: &self.subscribable(),
-                may_read: &|it| self.viewed_log(it).is_some() || user.on_topic(Right::Read, it),
+                may_read: &|it| {
+                    self.viewed_log(it).is_some() && user.on_view(Operation::Describe)
+                        || user.sees_offsets(it)
+                },
             };
             Ok(groups.consumer_heartbeat(&owner(user), request, &sender, Instant::now()))
         };
@@ -122,7 +126,7 @@ impl Broker {
         wants_operations: bool,
     ) -> ConsumerGroupDescribeResponse {
         let describe = |groups: Result<&Groups, Code>, name: &str| {
-            let groups = authorize(user, Right::Read, name).and(groups)?;
+            let groups = user.check_group(Operation::Describe, name).and(groups)?;
             let group = groups.by_name.get(name);
             let group = group.and_then(|it| it.membership.consumers.as_ref());
             // Clients then ask with DescribeGroups.
@@ -130,7 +134,7 @@ impl Broker {
             let group = group.ok_or(Error::new(Code::GroupIdNotFound, cause))?;
             let mut group = self.described_consumers(user, group)?;
             if wants_operations {
-                group.authorized_operations = operations(user, name);
+                group.authorized_operations = user.group_operations(name);
             }
             Ok(group)
         };

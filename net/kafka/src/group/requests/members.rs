@@ -8,12 +8,11 @@ use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::{
     HeartbeatResponse, JoinGroupResponse, LeaveGroupResponse, SyncGroupResponse,
 };
-use ringwood_core::catalog::access::Right;
 use ringwood_net::clock;
 
-use super::{authorize, owner};
+use super::owner;
 use crate::Broker;
-use crate::access::User;
+use crate::access::{Operation, User};
 use crate::group::member::{Joined, Profile, Reply};
 use crate::group::membership::Join;
 use crate::group::table::Groups;
@@ -29,7 +28,7 @@ impl Broker {
         group: &str,
         run: impl FnOnce(&mut Groups) -> Result<T, Code>,
     ) -> Result<T, Code> {
-        authorize(user, Right::Read, group)?;
+        user.check_group(Operation::Read, group)?;
         self.coordinator.with(run).await
     }
 

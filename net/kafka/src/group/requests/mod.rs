@@ -1,4 +1,4 @@
-//! Answers the requests about groups, within the user's grants.
+//! Answers the requests about groups, within the user's rights.
 
 mod admin;
 mod consumer;
@@ -7,7 +7,7 @@ mod offsets;
 
 use std::net::IpAddr;
 
-use ringwood_core::catalog::access::{Principal, Right};
+use ringwood_core::catalog::access::Principal;
 
 use super::quota::Owner;
 use crate::Broker;
@@ -15,7 +15,7 @@ use crate::access::User;
 use crate::wire::group::Request;
 use crate::wire::legacy::encode_as;
 use crate::wire::request::Header;
-use crate::wire::{Code, Frame, encode};
+use crate::wire::{Frame, encode};
 
 impl Broker {
     pub(crate) async fn answer_group(
@@ -76,13 +76,6 @@ impl Broker {
             Request::OtherHeartbeat => self.refuse_group_type(header, peer),
         }
     }
-}
-
-pub(super) fn authorize(user: &User, right: Right, group: &str) -> Result<(), Code> {
-    let is_allowed = user.on_group(right, group);
-    is_allowed
-        .then_some(())
-        .ok_or(Code::GroupAuthorizationFailed)
 }
 
 pub(super) fn owner(user: &User) -> Owner {

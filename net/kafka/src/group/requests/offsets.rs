@@ -14,12 +14,11 @@ use kafka_protocol::messages::offset_fetch_response::{
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use kafka_protocol::messages::{OffsetCommitResponse, OffsetDeleteResponse, OffsetFetchResponse};
-use ringwood_core::catalog::access::Right;
 use ringwood_core::id::GroupId;
 
-use super::{authorize, owner};
+use super::owner;
 use crate::Broker;
-use crate::access::User;
+use crate::access::{Operation, User};
 use crate::group::offsets::{Committed, Offsets, Partition};
 use crate::group::table::Groups;
 use crate::names::log_name;
@@ -31,12 +30,24 @@ use crate::wire::{Code, code, text};
 const METADATA_SIZE_MAX: usize = 4096;
 
 impl Broker {
-    /// The log of a partition whose offsets the user may use.
-    fn readable_log(&self, user: &User, topic: &str, index: i32) -> Result<GroupId, Code> {
-        if let Some(log) = self.viewed_log(topic).filter(|_| index == 0) {
+    /// The log of a partition whose offsets the user may fetch (`Describe`) or change (`Read`).
+    fn usable_log(
+        &self,
+        user: &User,
+        operation: Operation,
+        topic: &str,
+        index: i32,
+    ) -> Result<GroupId, Code> {
+        if let Some(log) = self
+            .viewed_log(topic)
+            .filter(|_| index == 0 && user.on_view(operation))
+        {
             return Ok(log);
         }
-        user.check_topic(Right::Read, topic)?;
+        match operation {
+            Operation::Describe => user.check_offsets(topic)?,
+            _ => user.check_topic(operation, topic)?,
+        }
         let log = self.client.log_id(&log_name(topic, index));
         log.ok_or(Code::UnknownTopicOrPartition)
     }
@@ -48,7 +59,7 @@ impl Broker {
         index: i32,
         commit: Commit,
     ) -> Result<Committed, Code> {
-        let log = self.readable_log(user, topic, index)?;
+        let log = self.usable_log(user, Operation::Read, topic, index)?;
         if commit.metadata.len() > METADATA_SIZE_MAX {
             return Err(Code::OffsetMetadataTooLarge);
         }
@@ -110,7 +121,7 @@ impl Broker {
                 result => result,
             }
         };
-        let authorized = authorize(user, Right::Read, &caller.group);
+        let authorized = user.check_group(Operation::Read, &caller.group);
         let results = self.commit_with(user, authorized, topics, commit).await;
         let topics = results.into_iter().map(|(name, results)| {
             let partitions = results.into_iter().map(|(index, result)| {
@@ -140,7 +151,9 @@ impl Broker {
             let failed = |name: &String| {
                 failed_group(
                     name,
-                    authorize(user, Right::Read, name).err().unwrap_or(code),
+                    user.check_group(Operation::Describe, name)
+                        .err()
+                        .unwrap_or(code),
                 )
             };
             selections.keys().map(failed).collect()
@@ -169,7 +182,8 @@ impl Broker {
         needs_stable: bool,
     ) -> Result<Vec<OffsetFetchResponseGroup>, Code> {
         let measure = |groups: &Groups| {
-            let readable = (selections.iter()).filter(|(name, _)| user.on_group(Right::Read, name));
+            let readable =
+                (selections.iter()).filter(|(name, _)| user.on_group(Operation::Describe, name));
             let size = |(name, selection)| Some(selected_size(groups.offsets(name)?, selection));
             readable
                 .map(|(name, it)| (name.as_str(), it))
@@ -190,7 +204,7 @@ impl Broker {
                     group.and_then(|it| it.membership.consumers.as_ref().zip(members.get(name)));
                 let is_member =
                     asker.map_or(Ok(()), |(it, (id, epoch))| it.check_fetch(id, *epoch));
-                if let Err(code) = authorize(user, Right::Read, name).and(is_member) {
+                if let Err(code) = user.check_group(Operation::Describe, name).and(is_member) {
                     return failed_group(name, code);
                 }
                 let none = Offsets::default();
@@ -216,7 +230,10 @@ impl Broker {
         let read = |topic: &str, index| {
             let partition = Partition::new(topic, index);
             let stored = offsets.all().get(&partition);
-            match (self.readable_log(user, topic, index), stored) {
+            match (
+                self.usable_log(user, Operation::Describe, topic, index),
+                stored,
+            ) {
                 (Ok(_), _) if is_unstable(&partition) => {
                     no_offset(index).with_error_code(Code::UnstableOffsetCommit.code())
                 }
@@ -246,7 +263,8 @@ impl Broker {
         for (Partition { topic, index }, it) in
             offsets.all().iter().take_while(|_| selection.is_none())
         {
-            if self.readable_log(user, topic, *index) == Ok(it.log) {
+            let is_seen = user.sees_offsets(topic) || self.viewed_log(topic).is_some();
+            if is_seen && self.usable_log(user, Operation::Describe, topic, *index) == Ok(it.log) {
                 readable.entry(topic.clone()).or_default().insert(*index);
             }
         }
@@ -261,7 +279,7 @@ impl Broker {
         topics: ByPartition<()>,
     ) -> OffsetDeleteResponse {
         let failed = |code: Code| OffsetDeleteResponse::default().with_error_code(code.code());
-        if let Err(code) = authorize(user, Right::Admin, group) {
+        if let Err(code) = user.check_group(Operation::Delete, group) {
             return failed(code);
         }
         self.expect_logs(&topics).await;
@@ -269,7 +287,7 @@ impl Broker {
         for (name, indexes) in topics {
             let mut topic = OffsetDeleteResponseTopic::default().with_name(text(&name));
             for (index, ()) in indexes {
-                let log = self.readable_log(user, &name, index);
+                let log = self.usable_log(user, Operation::Read, &name, index);
                 let result = OffsetDeleteResponsePartition::default().with_partition_index(index);
                 topic.partitions.push(result.with_error_code(code(&log)));
                 partitions.extend(log.map(|_| Partition::new(&name, index)));

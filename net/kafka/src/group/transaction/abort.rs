@@ -16,7 +16,7 @@ use ringwood_net::client::OpenTransaction;
 use tokio::time::{sleep, timeout};
 
 use super::now;
-use crate::access::User;
+use crate::access::{Operation, User};
 use crate::group::table::Groups;
 use crate::names::partition_of;
 use crate::wire::transaction::{Marker, Producer};
@@ -66,7 +66,9 @@ impl Broker {
         topic: &str,
         index: i32,
     ) -> Result<(), Code> {
-        user.check_admin()?;
+        if !user.on_cluster(Operation::ClusterAction) {
+            user.check_cluster(Operation::Alter)?;
+        }
         if marker.commits {
             return Err(Code::InvalidRequest);
         }

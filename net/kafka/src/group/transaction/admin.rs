@@ -12,7 +12,6 @@ use kafka_protocol::messages::list_transactions_response::TransactionState as Li
 use kafka_protocol::messages::{
     DescribeProducersResponse, DescribeTransactionsResponse, ListTransactionsResponse,
 };
-use ringwood_core::catalog::access::Right;
 use ringwood_core::id::GroupId;
 use ringwood_net::client::{FetchError, OpenTransaction};
 
@@ -20,7 +19,7 @@ use super::now;
 use super::state::Transaction;
 use super::table::check_id;
 use crate::Broker;
-use crate::access::User;
+use crate::access::{Kind, Operation, User};
 use crate::group::table::Groups;
 use crate::names::{log_name, partition_of};
 use crate::partition::Partition;
@@ -51,7 +50,7 @@ impl Broker {
             let is_listed = (filter.states.is_empty() || filter.states.contains(&state))
                 && (filter.producers.is_empty() || filter.producers.contains(&it.current().id))
                 && filter.older_than.is_none_or(|limit| age > limit)
-                && user.check_transactional_id(Right::Read, id).is_ok();
+                && user.may(Operation::Describe, Kind::TransactionalId, id);
             is_listed.then(|| {
                 Listed::default()
                     .with_transactional_id(text(id))
@@ -81,7 +80,7 @@ impl Broker {
         ids: &BTreeSet<String>,
     ) -> DescribeTransactionsResponse {
         let describe = |groups: Result<&Groups, Code>, id: &str| {
-            user.check_transactional_id(Right::Read, id)?;
+            user.check_transactional_id(Operation::Describe, id)?;
             check_id(id)?;
             let found = groups?.transactions.get(id);
             Ok(self.described(user, &*found.ok_or(Code::TransactionalIdNotFound)?))
@@ -103,7 +102,7 @@ impl Broker {
         let (topology, mut partitions) = (self.topology(), Partitions::new());
         let logs = (transaction.logs.iter()).filter_map(|log| topology.logs.get(log));
         for (topic, index) in logs.filter_map(|log| partition_of(&log.name)) {
-            if user.check_visible(topic).is_ok() {
+            if user.on_topic(Operation::Describe, topic) {
                 partitions.entry(topic.into()).or_default().insert(index);
             }
         }
@@ -151,7 +150,7 @@ impl Broker {
         for (name, indexes) in partitions {
             let mut topic = TopicResponse::default().with_name(text(name));
             for index in indexes {
-                let found = match user.check_topic(Right::Read, name) {
+                let found = match user.check_topic(Operation::Read, name) {
                     Ok(()) => self.open_transactions(name, *index).await,
                     Err(code) => Err(code),
                 };

@@ -13,7 +13,6 @@ use kafka_protocol::messages::{
     AddOffsetsToTxnResponse, AddPartitionsToTxnResponse, EndTxnResponse, InitProducerIdResponse,
     TxnOffsetCommitResponse,
 };
-use ringwood_core::catalog::access::Right;
 use ringwood_core::id::GroupId;
 use ringwood_core::topology::Level;
 
@@ -21,8 +20,8 @@ use super::now;
 use super::state::{Init, Renewal};
 use super::table::LATE;
 use crate::Broker;
-use crate::access::User;
-use crate::group::requests::{authorize, owner};
+use crate::access::{Operation, User};
+use crate::group::requests::owner;
 use crate::group::table::Groups;
 use crate::names::log_name;
 use crate::produce::new_producer_id;
@@ -59,8 +58,8 @@ impl Broker {
             }
             Request::AddOffsets(sender, group) => {
                 let add = async {
-                    user.check_transactional_id(Right::Append, &sender.id)?;
-                    authorize(user, Right::Read, &group)?;
+                    user.check_transactional_id(Operation::Write, &sender.id)?;
+                    user.check_group(Operation::Read, &group)?;
                     self.add_logs(&sender, Some(user.connection), &BTreeSet::new())
                         .await
                 };
@@ -112,7 +111,7 @@ impl Broker {
         timeout: i32,
     ) -> Result<Producer, Code> {
         let Sender { id, producer } = sender;
-        user.check_transactional_id(Right::Append, id)?;
+        user.check_transactional_id(Operation::Write, id)?;
         self.check_transactions_enabled(peer).map_err(|it| it.0)?;
         if (producer.id == Producer::NONE.id) != (producer.epoch == Producer::NONE.epoch) {
             return Err(Code::InvalidRequest);
@@ -162,12 +161,12 @@ impl Broker {
         sender: &Sender,
         partitions: &Partitions,
     ) -> Option<AddPartitionsToTxnResponse> {
-        let authorized = user.check_transactional_id(Right::Append, &sender.id);
+        let authorized = user.check_transactional_id(Operation::Write, &sender.id);
         if authorized.is_ok() {
             self.expect_partitions(partitions).await;
         }
         let find = |topic: &str, index: i32| {
-            authorized.and_then(|()| user.check_topic(Right::Append, topic))?;
+            authorized.and_then(|()| user.check_topic(Operation::Write, topic))?;
             let log = self.client.log_id(&log_name(topic, index));
             log.ok_or(Code::UnknownTopicOrPartition)
         };
@@ -208,8 +207,8 @@ impl Broker {
         caller: &Caller,
         topics: ByPartition<Commit>,
     ) -> TxnOffsetCommitResponse {
-        let authorized = (user.check_transactional_id(Right::Append, &sender.id))
-            .and_then(|()| authorize(user, Right::Read, &caller.group));
+        let authorized = (user.check_transactional_id(Operation::Write, &sender.id))
+            .and_then(|()| user.check_group(Operation::Read, &caller.group));
         let commit = async |commits| {
             let add = |it: &mut Groups| {
                 if version >= KIP_890_VERSION {
@@ -250,7 +249,7 @@ impl Broker {
         sender: &Sender,
         commits: bool,
     ) -> Result<Producer, Code> {
-        user.check_transactional_id(Right::Append, &sender.id)?;
+        user.check_transactional_id(Operation::Write, &sender.id)?;
         let renews = version >= KIP_890_VERSION && self.topology().level >= Level::V3;
         let renewal = renews.then(|| Renewal {
             new_id: new_producer_id(),
