@@ -2,11 +2,6 @@
 //!
 //! A `check` method records a denial in the audit trail. Those that return `bool` do not, and filter lists.
 
-mod acls;
-mod passwords;
-mod quotas;
-mod requests;
-
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -133,6 +128,10 @@ impl User {
     /// Any grant allows some requests for which Kafka has ACLs.
     pub(crate) fn has_grants(&self) -> bool {
         self.test(|policy, it| policy.allows(it, Need::Status))
+    }
+
+    pub(crate) fn is_admin(&self) -> bool {
+        self.test(|policy, it| policy.allows(it, Need::Admin))
     }
 
     pub(crate) fn may(&self, operation: Operation, kind: Kind, name: &str) -> bool {

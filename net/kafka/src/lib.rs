@@ -66,6 +66,7 @@ mod throttle;
 #[doc(hidden)]
 pub mod topic;
 mod topics;
+mod users;
 mod wire;
 
 use std::cell::{Cell, RefCell};

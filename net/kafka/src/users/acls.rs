@@ -11,9 +11,9 @@ use kafka_protocol::messages::{CreateAclsResponse, DeleteAclsResponse, DescribeA
 use ringwood_core::catalog::access::acl::{Acl, WILDCARD};
 use ringwood_core::catalog::access::{AccessChange, Policy};
 
-use super::requests::{Entry, invalid};
-use super::{Kind, Operation, User};
+use super::{Entry, invalid};
 use crate::Broker;
+use crate::access::{Kind, Operation, User};
 use crate::wire::access::Binding;
 use crate::wire::{Code, Error, status, text};
 

@@ -12,9 +12,9 @@ use kafka_protocol::messages::{
 };
 use ringwood_core::catalog::access::{AccessChange, Need, Principal};
 
-use super::requests::Entry;
-use super::{Operation, User};
+use super::Entry;
 use crate::Broker;
+use crate::access::{Operation, User};
 use crate::scram::{MECHANISMS, Mechanism};
 use crate::wire::access::PasswordEdit;
 use crate::wire::{Code, Error, status, text};
@@ -125,7 +125,7 @@ impl Broker {
             )),
             None => None,
         };
-        let is_delegated = !author.test(|policy, it| policy.allows(it, Need::Admin));
+        let is_delegated = !author.is_admin();
         let change = AccessChange::SetVerifier {
             user: user.clone(),
             mechanism: mechanism.name.into(),

@@ -1,10 +1,14 @@
 //! Answers the requests about ACLs, passwords and quotas, and commits their changes.
 
+mod acls;
+mod passwords;
+mod quotas;
+
 use ringwood_core::catalog::access::AccessChange;
 use ringwood_net::client::admin::Change;
 
-use super::User;
 use crate::Broker;
+use crate::access::User;
 use crate::wire::access::Request;
 use crate::wire::legacy::encode_as;
 use crate::wire::request::Header;
@@ -14,9 +18,9 @@ use crate::wire::{Code, Error, Frame, encode};
 const BATCH_COUNT_MAX: usize = 1000;
 
 /// The changes for one entry of a request, or why it has failed.
-pub(super) type Entry = Result<Vec<AccessChange>, Error>;
+type Entry = Result<Vec<AccessChange>, Error>;
 
-pub(super) fn invalid(cause: impl ToString) -> Error {
+fn invalid(cause: impl ToString) -> Error {
     Error::new(Code::InvalidRequest, cause)
 }
 
@@ -59,12 +63,7 @@ impl Broker {
     }
 
     /// Commits the valid entries in batches. If one batch fails, its entries and all later ones get the error.
-    pub(super) async fn commit_entries(
-        &self,
-        user: &User,
-        entries: &mut [Entry],
-        is_dry_run: bool,
-    ) {
+    async fn commit_entries(&self, user: &User, entries: &mut [Entry], is_dry_run: bool) {
         let changes = entries
             .iter()
             .enumerate()

@@ -9,9 +9,9 @@ use kafka_protocol::messages::{
 };
 use ringwood_core::catalog::access::{AccessChange, Direction, Entity, QuotaRule, Selector};
 
-use super::requests::{Entry, invalid};
-use super::{Operation, User};
+use super::{Entry, invalid};
 use crate::Broker;
+use crate::access::{Operation, User};
 use crate::wire::access::{Component, QuotaEdit};
 use crate::wire::{Code, Error, status, text};
 
