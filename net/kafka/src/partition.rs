@@ -112,7 +112,7 @@ impl<'a> Partition<'a> {
     }
 }
 
-/// A read from the leader that waits neither for records nor for the archive.
+/// A read from the leader that does not wait.
 pub(crate) fn request(from: u64, size_max: usize, isolation: Isolation) -> ReadRequest {
     ReadRequest {
         from,
@@ -120,7 +120,6 @@ pub(crate) fn request(from: u64, size_max: usize, isolation: Isolation) -> ReadR
         wait: Duration::ZERO,
         mode: ReadMode::Committed,
         isolation,
-        fails_fast: true,
     }
 }
 

@@ -205,7 +205,6 @@ pub(super) enum Command {
         group: GroupId,
         request: FetchRequest,
         isolation: ringwood_core::client::Isolation,
-        fails_fast: bool,
         answer: oneshot::Sender<Result<FetchedBlocks, Failed>>,
     },
     Transfer {

@@ -2,10 +2,8 @@
 
 mod checks;
 mod clients;
-mod one_log;
-mod prune;
 pub(crate) mod s3;
-pub(crate) mod stores;
+mod stores;
 
 use std::process::Command;
 

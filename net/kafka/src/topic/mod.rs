@@ -75,7 +75,6 @@ impl Topic<'_> {
             first.retention,
             first.compaction,
             first.max_record_size,
-            first.tiering,
         )
     }
 

@@ -4,7 +4,6 @@ mod backup;
 mod epochs;
 mod metrics;
 mod recovery;
-mod tiering;
 
 use std::collections::BTreeMap;
 
