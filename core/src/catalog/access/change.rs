@@ -75,10 +75,7 @@ fn check_name(name: &str) -> Result<(), Refusal> {
 }
 
 /// Checks all verifiers that a user is to have.
-pub(in crate::catalog) fn check_password(
-    user: &str,
-    verifiers: &[Verifier],
-) -> Result<(), Refusal> {
+pub(in crate::catalog) fn check_verifiers(verifiers: &[Verifier]) -> Result<(), Refusal> {
     let is_valid = |it: &Verifier| {
         let fields = [
             it.mechanism.as_bytes(),
@@ -97,6 +94,12 @@ pub(in crate::catalog) fn check_password(
             "use 'ringwood user password'",
         );
     }
+    Ok(())
+}
+
+/// A delegate must not take a name with a special meaning. `user password` accepts those, as it did in 0.1.2.
+fn check_password(user: &str, verifiers: &[Verifier]) -> Result<(), Refusal> {
+    check_verifiers(verifiers)?;
     let meaning = match user {
         _ if verifiers.is_empty() => return Ok(()),
         WILDCARD => "all users",
@@ -105,7 +108,9 @@ pub(in crate::catalog) fn check_password(
         _ => return Ok(()),
     };
     invalid(
-        format!("the name {user:.128} stands for {meaning}, and cannot have a password"),
+        format!(
+            "the name {user:.128} stands for {meaning}, so a Kafka client cannot set its password"
+        ),
         "choose another name",
     )
 }

@@ -1,7 +1,7 @@
 //! Plans changes to users.
 
 use super::Planner;
-use crate::catalog::access::change::{check_password, check_user_name};
+use crate::catalog::access::change::{check_user_name, check_verifiers};
 use crate::catalog::access::{
     AccessChange, GRANT_COUNT_MAX, Grant, Need, Resource, USER_COUNT_MAX, User, Verifier,
 };
@@ -82,7 +82,7 @@ impl Planner<'_> {
         name: &str,
         verifiers: &[Verifier],
     ) -> Result<Edit, Refusal> {
-        check_password(name, verifiers)?;
+        check_verifiers(verifiers)?;
         let (mut user, verb) = match verifiers {
             [] => (self.existing(name)?, "remove"),
             _ => (self.existing_or_new(name)?, "set"),

@@ -177,7 +177,8 @@ fn a_delegates_password_never_leads_to_a_grant() {
     }
     change(catalog, &grant).unwrap();
     for name in ["oauth:bob", "*", "ANONYMOUS"] {
-        assert!(change(catalog, &set_all(name)).is_err());
+        change(catalog, &set_all(name)).unwrap();
+        assert!(catalog.policy.verifier(name, "a").is_some());
         assert!(access(catalog, [password(name, "a", false)]).is_err());
     }
 }
