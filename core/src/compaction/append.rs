@@ -2,19 +2,24 @@
 //! the same two records. Clients of release 0.1.2 read both. A chunk that exceeds a block is always a batch,
 //! because the size limits of logs do not apply to those.
 
+use std::io::Read;
+
 use bytes::BufMut;
+use zrip_decode::streaming::FrameDecoder;
 
 use super::entry::{RECORD_COUNT, put_number};
 use crate::client::{Message, Part};
 use crate::limits::APPEND_PAYLOAD_SIZE_MAX;
 use crate::log::block::RECORD_PREFIX_SIZE;
-use crate::log::block::batch::{ATTRIBUTES_AT, Batch, NO_TIMESTAMP, seal};
+use crate::log::block::batch::{ATTRIBUTES_AT, Batch, HEADER_SIZE, NO_TIMESTAMP, seal};
 
 /// The batch attribute for zstd, and zstd's default level.
 const ZSTD: u16 = 4;
 const ZSTD_LEVEL: i32 = 3;
 /// Compression must save this part of an entry to be worth its cost to readers.
 const SAVED_PART_MIN: u64 = 8;
+/// The bytes of a record in a batch, beside its key and value.
+const FIELDS_SIZE_MAX: usize = 32;
 
 /// One append to a kept log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,21 +33,15 @@ impl Append {
         Self::Plain(Box::new(records))
     }
 
-    /// Compresses the records, if that makes them smaller.
+    /// Compresses the records, if that makes them smaller. It holds at most two copies of large ones.
     pub(super) fn smallest(records: [Message; 2]) -> Self {
-        let compressed = to_batch(&records, ZSTD).map(Self::Batch);
-        let size: usize = records
-            .iter()
-            .map(|it| RECORD_PREFIX_SIZE + it.size())
-            .sum();
-        let plain = match size <= APPEND_PAYLOAD_SIZE_MAX {
-            true => Self::plain(records),
-            false => Self::Batch(to_batch(&records, 0).expect("a body holds any record")),
-        };
+        let batch = to_batch(&records);
+        let sizes = records.iter().map(|it| RECORD_PREFIX_SIZE + it.size());
+        let fits = sizes.sum::<usize>() <= APPEND_PAYLOAD_SIZE_MAX;
+        let records = fits.then_some(records);
+        let plain = records.map_or_else(|| Self::Batch(batch.clone()), Self::plain);
         let size_max = plain.size() - plain.size() / SAVED_PART_MIN;
-        // These bytes become the only copy of the records, so the encoder is not trusted.
-        let is_better = |it: &Self| it.size() < size_max && it.records() == plain.records();
-        compressed.filter(is_better).unwrap_or(plain)
+        compress(&batch, size_max as usize).map_or(plain, Self::Batch)
     }
 
     /// Divides the result of a fetch. Returns `None` if it holds anything but entries.
@@ -72,43 +71,63 @@ impl Append {
         }
     }
 
-    pub(super) fn records(&self) -> Option<[Message; 2]> {
+    pub(super) fn into_records(self) -> Option<[Message; 2]> {
         match self {
-            Self::Plain(records) => Some((**records).clone()),
+            Self::Plain(records) => Some(*records),
             Self::Batch(batch) => batch.try_messages().ok()?.try_into().ok(),
         }
     }
 }
 
-fn to_batch(records: &[Message; 2], codec: u16) -> Option<Batch> {
-    let mut plain = Vec::new();
-    for (number, message) in (0..).zip(records) {
-        // Numbers are zigzag-encoded: 2n is n, and 1 is null. No attributes, and the batch's time.
-        let mut record = vec![0, 0, 2 * number];
-        for field in [&message.key, &message.value] {
-            put_number(
-                &mut record,
-                field.as_ref().map_or(1, |it| 2 * it.len() as u64),
-            );
-            record.extend_from_slice(field.as_deref().unwrap_or_default());
-        }
-        // No headers.
-        record.push(0);
-        put_number(&mut plain, 2 * record.len() as u64);
-        plain.append(&mut record);
-    }
-    let mut batch = vec![0; ATTRIBUTES_AT];
-    batch.put_u16(codec);
-    batch.put_u32(RECORD_COUNT as u32 - 1);
-    batch.put_i64(NO_TIMESTAMP);
-    batch.put_i64(NO_TIMESTAMP);
+fn batch_header(codec: u16) -> Vec<u8> {
+    let mut header = vec![0; ATTRIBUTES_AT];
+    header.put_u16(codec);
+    header.put_u32(RECORD_COUNT as u32 - 1);
+    header.put_i64(NO_TIMESTAMP);
+    header.put_i64(NO_TIMESTAMP);
     // No producer id, epoch or sequence.
-    batch.put_bytes(0xff, 14);
-    batch.put_u32(RECORD_COUNT as u32);
-    if codec == ZSTD {
-        plain = zrip_encode::compress(&plain, ZSTD_LEVEL).ok()?;
-    }
-    batch.append(&mut plain);
+    header.put_bytes(0xff, 14);
+    header.put_u32(RECORD_COUNT as u32);
+    header
+}
+
+fn sealed(mut batch: Vec<u8>) -> Batch {
     seal(0, &mut batch);
-    Batch::parse(batch.into())
+    Batch::parse(batch.into()).expect("a body holds any record")
+}
+
+fn to_batch(records: &[Message; 2]) -> Batch {
+    let mut batch = batch_header(0);
+    batch.reserve_exact(records.iter().map(|it| it.size() + FIELDS_SIZE_MAX).sum());
+    for (number, message) in (0..).zip(records) {
+        let (key, value) = (message.key.as_deref(), message.value.as_deref());
+        // Numbers are zigzag-encoded: 2n is n, and 1 is null. No attributes, and the batch's time.
+        let size_of = |field: Option<&[u8]>| field.map_or(1, |it| 2 * it.len() as u64);
+        let mut fields = vec![0, 0, 2 * number];
+        put_number(&mut fields, size_of(key));
+        fields.extend_from_slice(key.unwrap_or_default());
+        put_number(&mut fields, size_of(value));
+        // The last byte is the number of headers.
+        let parts = [&fields[..], value.unwrap_or_default(), &[0]];
+        put_number(&mut batch, parts.iter().map(|it| 2 * it.len() as u64).sum());
+        parts.iter().for_each(|it| batch.extend_from_slice(it));
+    }
+    sealed(batch)
+}
+
+/// `None` unless the result is smaller than `size_max`.
+fn compress(batch: &Batch, size_max: usize) -> Option<Batch> {
+    let plain = &batch.bytes()[HEADER_SIZE..];
+    let mut compressed = zrip_encode::compress(plain, ZSTD_LEVEL).ok()?;
+    (HEADER_SIZE + compressed.len() < size_max).then_some(())?;
+    // These bytes become the only copy of the records, so the encoder is not trusted.
+    let (mut decoder, mut buffer) = (FrameDecoder::new(&compressed[..]), [0; 8 << 10]);
+    for expected in plain.chunks(buffer.len()) {
+        let decoded = &mut buffer[..expected.len()];
+        (decoder.read_exact(decoded).is_ok() && decoded == expected).then_some(())?;
+    }
+    (decoder.read(&mut buffer).ok()? == 0).then_some(())?;
+    drop(decoder);
+    compressed.splice(..0, batch_header(ZSTD));
+    Some(sealed(compressed))
 }

@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::manifest::{History, Manifest, Span, Witness};
 use super::marks::Marks;
-use super::run::{Attempt, Goal};
+use super::run::{Attempt, Goal, RECORD_OVERHEAD_MAX};
 use crate::client::{Message, StoredMessage};
 
 /// An entry is split into two records, because a chunk with a largest record exceeds the record limit.
@@ -53,6 +53,8 @@ impl Chunk {
 
     pub(super) fn push(&mut self, record: &StoredMessage) {
         let (out, message) = (&mut self.bytes, &record.message);
+        // Otherwise the fields after a large value would double the buffer.
+        out.reserve(message.size() + RECORD_OVERHEAD_MAX as usize);
         put_number(out, record.offset - self.last_offset);
         put_number(out, record.term);
         put_time(out, message.timestamp);

@@ -2,9 +2,10 @@
 
 use std::hash::{DefaultHasher, Hasher};
 
-/// 80 MiB, and 100 MiB while the table grows to that size. It holds 3 million keys.
-pub(super) const SLOT_COUNT_MAX: usize = 1 << 22;
-const SLOT_COUNT_MIN: usize = 4;
+/// 40 MiB, and 50 MiB while the table grows to that size. It holds 1.5 million keys. The rest of the
+/// cleaner's 128 MiB is for two copies of a largest record.
+pub(super) const SLOT_COUNT_MAX: usize = 1 << 21;
+const SLOT_COUNT_MIN: usize = 8;
 const GROWTH: usize = 4;
 
 /// A key's 128-bit hash. The seed is secret, so that nobody can prepare a collision.
@@ -21,7 +22,7 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// For offsets from `base` on. `slot_count_max` is a power of 4.
+    /// For offsets from `base` on. `slot_count_max` is a power of 2.
     pub(super) fn new(seed: u64, base: u64, slot_count_max: usize) -> Self {
         Self {
             seed,
@@ -88,7 +89,8 @@ impl Keys {
     }
 
     fn grow(&mut self) {
-        let larger = vec![Default::default(); self.slots.len() * GROWTH];
+        let count = self.slot_count_max.min(self.slots.len() * GROWTH);
+let larger = vec![Default::default(); count];
         for slot in std::mem::replace(&mut self.slots, larger) {
             if slot.1 != 0 {
                 let at = self.find(slot.0);

@@ -184,14 +184,15 @@ impl Manifest {
     ) -> Result<Vec<StoredChunk>, Error<L::Cause>> {
         let appends = (logs.read_kept(self.base + number * RECORD_COUNT, size)).await?;
         let (mut chunks, mut plain_size) = (Vec::new(), 0);
-        for append in appends.iter().take((self.chunk_count - number) as usize) {
-            let halves = append.records().ok_or(Error::Malformed)?;
+        for append in appends.into_iter().take((self.chunk_count - number) as usize) {
+            let stored_size = append.size();
+let halves = append.into_records().ok_or(Error::Malformed)?;
             let Some(Entry::Chunk { records, .. }) = Entry::decode(&halves) else {
                 return Err(Error::Malformed);
             };
             chunks.push(StoredChunk {
                 records,
-                size: append.size(),
+                size: stored_size,
             });
             // A caller that has to cut a chunk decodes it again, so stop if another like this would not fit.
             let chunk_size = halves.iter().map(Message::size).sum::<usize>();

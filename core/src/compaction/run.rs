@@ -5,14 +5,15 @@ use super::keys::{Keys, SLOT_COUNT_MAX};
 use super::manifest::{Manifest, Span, Witness};
 use super::snapshot::Snapshot;
 use super::{Append, Error, Host, Logs};
-use crate::client::StoredMessage;
+use crate::client::{Message, StoredMessage};
+use crate::limits::RECORD_SIZE_MAX;
 
 /// A chunk that compresses well holds up to this many times [`Sizes::chunk`].
 const CHUNK_GROWTH_MAX: usize = 8;
 /// Within that bound, a chunk has room for this many records, so that large ones compress too.
 const CHUNK_RECORD_COUNT: usize = 16;
 /// A record takes at most this much more in a chunk than in the main log, if it has a chunk of its own.
-const RECORD_OVERHEAD_MAX: u64 = 128;
+pub(super) const RECORD_OVERHEAD_MAX: u64 = 128;
 
 /// Tests use small ones.
 #[derive(Clone, Copy, Debug)]
@@ -237,7 +238,7 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
         while number < old.chunk_count {
             let chunks = old.read_chunks(self.logs, number, self.sizes.read).await?;
             number += chunks.len() as u64;
-            let records = chunks.iter().flat_map(|it| &it.records);
+            let records = chunks.into_iter().flat_map(|it| it.records);
             for record in records.filter(|it| (from..old.end).contains(&it.offset)) {
                 self.copy(record, index, &mut chunk, output).await?;
             }
@@ -245,8 +246,12 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
         }
         let mut next = from.max(index.first_survivor);
         while next < end {
-            let records = self.read_new(&mut next).await?;
-            for record in records.iter().take_while(|it| it.offset < end) {
+            let mut records = self.read_new(&mut next).await?;
+            // The records of a batch share a buffer, which would stay while a large one is compressed.
+            if records.len() > 1 && records.iter().any(|it| it.message.size() > RECORD_SIZE_MAX) {
+                records.iter_mut().for_each(|it| unshare(&mut it.message));
+            }
+            for record in records.into_iter().take_while(|it| it.offset < end) {
                 self.copy(record, index, &mut chunk, output).await?;
             }
         }
@@ -256,7 +261,7 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
     /// Adds the record to the chunk, if it survives.
     async fn copy(
         &self,
-        record: &StoredMessage,
+        record: StoredMessage,
         index: &Index,
         chunk: &mut Option<Chunk>,
         output: &mut Output,
@@ -272,10 +277,13 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
             .min(CHUNK_GROWTH_MAX * self.sizes.chunk);
         let full = chunk.take_if(|it| it.size() + message.size() > size_max);
         self.flush(full, output).await?;
-        output.note_tombstone(record);
+        output.note_tombstone(&record);
         let new = || Chunk::new(self.kept.at, offset);
-        chunk.get_or_insert_with(new).push(record);
-        Ok(())
+        chunk.get_or_insert_with(new).push(&record);
+        // A large record is written before the next is read.
+        drop(record);
+        let large = chunk.take_if(|it| it.size() > RECORD_SIZE_MAX);
+        self.flush(large, output).await
     }
 
     async fn flush(
@@ -300,6 +308,14 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
         output.chunk_size = self.sizes.chunk * (plain_size / size as usize).max(1);
         self.host.pause().await;
         Ok(())
+    }
+}
+
+/// Gives each field a buffer of its own.
+fn unshare(message: &mut Message) {
+    let headers = (message.headers.iter_mut()).flat_map(|(name, value)| value.iter_mut().chain([name]));
+    for field in headers.chain(&mut message.key).chain(&mut message.value) {
+        *field = field.to_vec().into();
     }
 }
 

@@ -41,7 +41,7 @@ impl Snapshot {
         };
         while let Some(position) = it.at {
             let appends = logs.read_kept(position, 1).await?;
-            let records = appends.first().and_then(Append::records);
+            let records = appends.into_iter().next().and_then(Append::into_records);
             match records.as_ref().and_then(Entry::decode) {
                 Some(Entry::Chunk {
                     manifest_at,

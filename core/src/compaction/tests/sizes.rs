@@ -208,3 +208,25 @@ fn offsets_that_a_recovery_has_freed_are_cleaned_again() {
         world.check(0..14, &finish(world.read_from(0)).unwrap().0, 0);
     }
 }
+
+#[test]
+fn a_run_holds_at_most_two_copies_of_a_large_record() {
+    const SIZE: usize = 16 << 20;
+    for distinct_size in [SIZE, 1000] {
+        let (world, mut cleaner) = (World::new(0), cleaner(0));
+        let words = (0..distinct_size / 8).flat_map(|_| world.below(u64::MAX).to_le_bytes());
+        let value = Vec::from_iter(words).repeat(SIZE / distinct_size);
+        world.append(Some(Message::new(value).with_key("large")));
+        // The first run takes it from the main log, and the second from the kept log.
+        for keys in [0..2, 2..4] {
+            put_keys(&world, keys.clone());
+            let run = || settle(&world, &mut cleaner, &eager(|_| {}));
+            let peak = allocation_counter::measure(run).bytes_max;
+            assert!(peak < 2 * SIZE as u64 + (12 << 20), "{peak} bytes");
+            assert_eq!(world.first.get(), keys.end);
+        }
+        let (records, _) = finish(world.read_from(0)).unwrap();
+        assert!(records.first() == world.stored(0).as_ref());
+        assert_eq!(world.kept_size() < 1 << 20, distinct_size < SIZE);
+    }
+}
