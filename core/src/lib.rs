@@ -15,6 +15,8 @@ mod id_map;
 pub mod limits;
 
 #[doc(hidden)]
+pub mod archive;
+#[doc(hidden)]
 pub mod catalog;
 pub mod client;
 #[doc(hidden)]

@@ -19,7 +19,8 @@ pub const LARGE_RECORD_SIZE_MAX: usize = 24 << 20;
 #[doc(hidden)]
 pub const LARGE_PLAIN_SIZE_MAX: usize = 32 << 20;
 /// Largest body of a large append, before and after decompression. Compaction adds a little to a record.
-pub(crate) const LARGE_BODY_SIZE_MAX: usize = LARGE_PLAIN_SIZE_MAX + (1 << 20);
+#[doc(hidden)]
+pub const LARGE_BODY_SIZE_MAX: usize = LARGE_PLAIN_SIZE_MAX + (1 << 20);
 /// The part of that body that a client puts in one block.
 #[doc(hidden)]
 pub const LARGE_FRAGMENT_SIZE: usize = 1 << 20;

@@ -11,11 +11,14 @@
 //! | A B C D | A B D, in a new `epoch` | [`Report::Applied`] from every shard of D |
 //! | A B D | A B D | [`Report::Settled`] from the log's leader |
 
+mod tiering;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::tiering::{Archive, Claim, Tiering};
 use crate::id::{GroupId, Index, NodeId, ShardId, Term};
 use crate::placement::Placement;
 
@@ -114,6 +117,9 @@ pub struct Topology {
     /// The bytes per second that a node may send to new replicas. It is stored from [`Level::V2`] on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub move_rate_limit: Option<u64>,
+    /// It is stored from [`Level::V3`] on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub archive: Option<Archive>,
 }
 
 /// A node. One that lost its disk returns with a new id, so two may share a name or an address.
@@ -186,6 +192,12 @@ pub struct Log {
     /// Set until it and its kept log have moved.
     #[serde(default, skip_serializing_if = "is_default")]
     pub reassignment: Option<Reassignment>,
+    /// This and the next are stored from [`Level::V3`] on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tiering: Tiering,
+    /// Identifies the backup from which it is being restored. Its clients wait meanwhile.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub restoring: Option<u64>,
 }
 
 /// A move that a Kafka client has asked for.
@@ -470,6 +482,7 @@ impl Topology {
                 .collect(),
             next_group: GroupId(logs.iter().map(|log| log.group.0).max().unwrap_or(0) + 1),
             move_rate_limit: None,
+            archive: None,
         }
     }
 

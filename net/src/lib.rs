@@ -51,6 +51,8 @@
 // | `notices`, `pipe`, `threading` | messages for the operator; connections through memory; worker threads and locks |
 // | `ring`, `clock` | io_uring or epoll, time and randomness; the only `unsafe` code |
 
+#[doc(hidden)]
+pub mod archive;
 pub mod client;
 #[cfg_attr(not(api_check), doc(hidden))]
 pub mod clock;

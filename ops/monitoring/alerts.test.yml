@@ -290,3 +290,27 @@ tests:
             exp_annotations:
               summary: "bad cannot read the OAuth provider's keys."
               description: "Logins fail once the provider rotates them. 'ringwood serve --check' shows the cause."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_archive_unavailable{job="ringwood",instance="good"}', values: 1 0+0x19 }
+      - { series: 'ringwood_archive_unavailable{job="ringwood",instance="bad"}', values: 1+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodArchiveUnavailable
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "bad cannot use the archive."
+              description: "Older records cannot be read, and the disks fill. 'ringwood status' shows the cause."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_archive_damaged_logs{job="ringwood",instance="good"}', values: 1 0+0x19 }
+      - { series: 'ringwood_archive_damaged_logs{job="ringwood",instance="bad"}', values: 1+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodArchiveDamaged
+        exp_alerts:
+          - exp_labels: { severity: critical, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "bad has found a missing or corrupt object in the archive."
+              description: "'ringwood status' names it. Put it back, or restore the log from a backup."

@@ -163,3 +163,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot read the OAuth provider's keys."
           description: "Logins fail once the provider rotates them. 'ringwood serve --check' shows the cause."
+      - alert: RingwoodArchiveUnavailable
+        expr: ringwood_archive_unavailable > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the archive."
+          description: "Older records cannot be read, and the disks fill. 'ringwood status' shows the cause."
+      - alert: RingwoodArchiveDamaged
+        expr: ringwood_archive_damaged_logs > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has found a missing or corrupt object in the archive."
+          description: "'ringwood status' names it. Put it back, or restore the log from a backup."

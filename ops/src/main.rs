@@ -25,6 +25,7 @@ fn main() -> ExitCode {
         ringwood_kafka::THREAD_NAME,
         web::THREAD_NAME,
     ]);
+    ringwood_net::archive::set_opener(backup::archive::open);
     let cli = match line::parse() {
         Ok(cli) => cli,
         Err(stopped) => return print_clap_error(stopped).into(),

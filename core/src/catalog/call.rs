@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::request::{Guard, Stale};
 use super::{Change, Plan, Refusal};
+use crate::archive::Import;
 use crate::lease;
 use crate::topology::Level;
 
@@ -15,6 +16,8 @@ pub enum Request {
     Overview,
     /// `BTreeMap<String, u64>`: the known sizes of logs, by name. Release 0.1.1 refuses it.
     Sizes,
+    /// `BTreeMap<String, ArchivedPart>`, by the name of the log. Release 0.1.2 refuses it.
+    ArchivedParts,
     /// `u64`: a revision that includes every change committed before the request.
     Revision,
     /// [`Plan`]. Without a change, the plan only has the failures tolerated.
@@ -117,6 +120,10 @@ pub enum Local {
     BalanceLeaders,
     /// Whatever the node's Kafka listener answers. Release 0.1.2 refuses it.
     Listener(serde_json::Value),
+    /// `Option<String>`: why the node cannot use the archive with this location and id.
+    ProbeArchive(String, u64),
+    /// `Result<Imported, ImportError>`. A zero byte and the blocks follow the request's JSON.
+    Import(Import),
 }
 
 /// A change that the cluster has committed.

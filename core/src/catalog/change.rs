@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::SettingChanges;
 use super::access::{AccessChange, Grant, Verifier};
+use super::archive::StorageChange;
 use crate::id::NodeId;
 use crate::limits::{LOG_NAME_SIZE_MAX, NAME_SIZE_MAX};
-use crate::topology::{Compaction, Granularity, Retention, is_default};
+use crate::topology::{Compaction, Granularity, Log, Retention, is_default};
 
 /// A change to a cluster. A node is given by its name, or by its id where two share a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,24 +100,36 @@ pub enum Change {
     /// Moves logs to these nodes. An empty list cancels a log's reassignment.
     #[doc(hidden)]
     Reassign(BTreeMap<String, Vec<NodeId>>),
+    /// The location for tiered storage, and a random id for a new folder there.
+    #[doc(hidden)]
+    SetArchive(String, u64),
+    /// Makes this copy of the cluster the one that may change the archive.
+    #[doc(hidden)]
+    TakeOverArchive,
     /// Makes all of these changes, or none.
     #[doc(hidden)]
     Access(Vec<AccessChange>),
 }
 
 impl Change {
-    /// Whether it needs feature level 3. A node of an earlier release would ignore that part of it.
+    /// The part of it that needs feature level 3, and that a node of an earlier release would ignore.
     #[doc(hidden)]
     #[must_use]
-    pub fn sets_record_size(&self) -> bool {
+    pub fn level_3_feature(&self) -> Option<&'static str> {
         let (Self::CreateLogs(_, it)
         | Self::AlterLogs(_, it)
         | Self::CreateTopic(_, it, _)
         | Self::AlterTopic(_, it, _)) = self
         else {
-            return false;
+            return None;
         };
-        it.record_size_max.is_some_and(|it| it != u64::MAX)
+        match it.record_size_max.is_some_and(|it| it != u64::MAX) {
+            true => Some("records above 1 MiB"),
+            false => it
+                .storage
+                .needs_level_3()
+                .then_some("tiered and restored logs"),
+        }
     }
 
     /// Makes `CreateLogs` or `AlterLogs` also change the topic settings of the first log that it names.
@@ -172,6 +185,8 @@ pub struct LogOptions {
     /// `u64::MAX` restores the default.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) record_size_max: Option<u64>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) storage: StorageChange,
 }
 
 impl LogOptions {
@@ -192,10 +207,6 @@ impl LogOptions {
 
     /// Deletes records after this age, rounded up to seconds. `None`, the default, keeps them.
     pub fn retain_for(self, age: Option<Duration>) -> Self {
-        let seconds = |age: Duration| {
-            age.as_secs()
-                .saturating_add(u64::from(age.subsec_nanos() > 0))
-        };
         Self {
             retain_seconds: Some(age.map_or(u64::MAX, seconds)),
             ..self
@@ -250,6 +261,49 @@ impl LogOptions {
         self
     }
 
+    /// Copies the records to the cluster's archive, so that the local limits can remove them from the disks.
+    /// If it is turned off again, archived records stay readable.
+    pub fn tier(mut self, is_on: bool) -> Self {
+        self.storage.tiering.on = Some(is_on);
+        self
+    }
+
+    /// Removes archived records of this age from the disks. `None`, the default, keeps them there.
+    pub fn retain_locally_for(mut self, age: Option<Duration>) -> Self {
+        self.storage.tiering.local_seconds = Some(age.map_or(u64::MAX, seconds));
+        self
+    }
+
+    /// Removes archived records beyond this many bytes from the disks. `None`, the default, keeps them there.
+    pub fn retain_local_size(mut self, bytes: Option<u64>) -> Self {
+        self.storage.tiering.local_bytes = Some(bytes.unwrap_or(u64::MAX));
+        self
+    }
+
+    /// Sets [`Log::restoring`] of a new log, or clears it.
+    #[doc(hidden)]
+    pub fn restoring(mut self, source: Option<u64>) -> Self {
+        self.storage.restoring = Some(source.unwrap_or(0));
+        self
+    }
+
+    /// Gives a new log the settings of this one, except for its replicas.
+    #[doc(hidden)]
+    pub fn like(log: &Log) -> Self {
+        Self {
+            retain_seconds: log.retention.map(|it| it.seconds.unwrap_or(u64::MAX)),
+            retain_bytes: log.retention.and_then(|it| it.bytes),
+            granularity: log.granularity,
+            compaction: log.compaction,
+            record_size_max: log.record_size_max,
+            storage: StorageChange {
+                tiering: log.tiering,
+                restoring: None,
+            },
+            ..Self::default()
+        }
+    }
+
     /// Kafka's `segment.bytes`: how far the log may exceed its size limit. `None` restores the default.
     #[doc(hidden)]
     pub fn segment_size(mut self, bytes: Option<u64>) -> Self {
@@ -274,6 +328,11 @@ impl LogOptions {
             seconds: limit(self.retain_seconds, current.seconds),
         })
     }
+}
+
+fn seconds(age: Duration) -> u64 {
+    age.as_secs()
+        .saturating_add(u64::from(age.subsec_nanos() > 0))
 }
 
 fn millis_or_default(time: Option<Duration>) -> Option<u64> {

@@ -6,12 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use super::Refusal;
 use super::access::{AccessChange, User};
+use super::archive::StorageChange;
 use super::request::{Stale, Subject};
 use super::settings::Settings;
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease;
 use crate::limits::VOTER_COUNT_MAX;
-use crate::topology::{Compaction, Granularity, Level, Retention, Settled, is_default};
+use crate::topology::{Claim, Compaction, Granularity, Level, Retention, Settled, is_default};
 
 /// One record of the catalog log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +74,8 @@ pub enum Action {
     },
     /// The planner has refused a change.
     Refuse(Refusal),
+    /// A node has found this claim in the archive, and wants to write a newer one. From level 3 on.
+    ClaimArchive { seen: Claim },
 }
 
 /// A planned change.
@@ -104,6 +107,8 @@ pub enum Edit {
         /// From level 3 on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         record_size_max: Option<u64>,
+        #[serde(default, skip_serializing_if = "is_default")]
+        storage: StorageChange,
     },
     DeleteLogs {
         groups: Vec<GroupId>,
@@ -129,6 +134,8 @@ pub enum Edit {
         /// The new limit of these logs, from level 3 on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         record_size_max: Option<(Option<u64>, Vec<GroupId>)>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        storage: Option<(StorageChange, Vec<GroupId>)>,
     },
     /// Adds a joining node. It `replaces` earlier registrations of its name.
     Register {
@@ -156,6 +163,12 @@ pub enum Edit {
     /// From level 2 on.
     LimitMoveRate {
         bytes_per_second: Option<u64>,
+    },
+    /// From level 3 on.
+    SetArchive {
+        location: String,
+        id: u64,
+        takes_over: bool,
     },
     Move(Moves),
     /// Starts reassignments, or joins those that are running. From level 3 on.

@@ -66,6 +66,7 @@ impl Catalog {
         // Explicit limits keep the nodes' own `--retain` flags away from both logs.
         let kept = Log {
             retention: Some(Retention::default()),
+            restoring: log.restoring,
             ..Log::new(
                 &kept_name(&log.name),
                 log.shard,

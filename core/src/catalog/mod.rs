@@ -7,6 +7,7 @@
 //! replica. Applying it involves no placement policy, so releases with different policies agree.
 
 pub mod access;
+mod archive;
 pub mod call;
 pub mod caller;
 mod change;
@@ -352,6 +353,7 @@ impl Catalog {
                 let has_reserve = self.topology.level >= Level::V2;
                 outcome = Outcome::Lease(self.leases.apply_with(has_reserve, command));
             }
+            Action::ClaimArchive { seen } => self.claim_archive(seen, id)?,
             Action::Refuse(refusal) => return Err(refusal),
             Action::Request { .. } => return Err(Refusal::outdated()),
         }
@@ -378,6 +380,7 @@ impl Catalog {
                 mut settings,
                 compaction,
                 record_size_max,
+                storage,
             } => {
                 let first = self.topology.next_group;
                 self.check_settings(first, &settings)?;
@@ -401,6 +404,7 @@ impl Catalog {
                 }
                 for group in first.0..self.topology.next_group.0 {
                     self.change_compaction(GroupId(group), compaction);
+                    self.change_storage(GroupId(group), storage);
                 }
                 return Ok(Outcome::Done);
             }
@@ -419,6 +423,7 @@ impl Catalog {
                 settings,
                 compaction,
                 record_size_max,
+                storage,
             } => {
                 let outcome = match moves {
                     Some(moves) => self.start(time, summary, moves)?,
@@ -446,6 +451,11 @@ impl Catalog {
                     for group in groups {
                         self.change_compaction(group, change);
                     }
+                }
+                if let Some((change, groups)) = storage {
+                    groups
+                        .into_iter()
+                        .for_each(|it| self.change_storage(it, change));
                 }
                 if let Some((size, groups)) = record_size_max {
                     for group in groups {
@@ -501,6 +511,11 @@ impl Catalog {
             Edit::LimitMoveRate { bytes_per_second } => {
                 self.topology.move_rate_limit = bytes_per_second
             }
+            Edit::SetArchive {
+                location,
+                id,
+                takes_over,
+            } => self.set_archive(location, id, takes_over),
             Edit::SetLevel { level } => self.raise_level(level),
             Edit::Unregister { nodes } => self.remove_members(&nodes),
             Edit::SetAddress { node, address } => {

@@ -53,6 +53,7 @@ impl Catalog {
         self.store_wanted_counts();
         self.recovered_from = self.topology.revision;
         self.topology.revision = (self.era() + 1) << ERA_SHIFT;
+        self.spare_objects(self.topology.next_group, GROUP_GAP);
         self.topology.next_group.0 = self.topology.next_group.0.saturating_add(GROUP_GAP);
         self.topology.level = self.topology.level.max(Level::V1);
         self.is_detached = true;
@@ -128,6 +129,7 @@ impl Catalog {
             vec![*node]
         } else {
             recovery.lost.push(log.name.clone());
+            self.spare_objects(group, 1);
             return self.remove_log(group);
         };
         self.moves.remove(&group);

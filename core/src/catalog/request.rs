@@ -216,6 +216,8 @@ fn change_subjects(change: &Change) -> Vec<Subject> {
         | Change::SetShards(_)
         | Change::ReplaceDeadAfter(_)
         | Change::LimitMoveRate(_)
+        | Change::SetArchive(..)
+        | Change::TakeOverArchive
         | Change::Cancel(_)
         | Change::Upgrade
         | Change::ReplaceDead(_) => Vec::new(),

@@ -62,6 +62,8 @@ impl Catalog {
                     compaction: old.compaction,
                     record_size_max: old.record_size_max,
                     kept: old.kept,
+                    tiering: old.tiering,
+                    restoring: old.restoring,
                     restores,
                     ..placed.clone()
                 };

@@ -7,10 +7,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Disk, Wait};
+use crate::archive::ArchivedPart;
 use crate::gossip::State;
 use crate::id::{GroupId, NodeId, UnixSeconds};
 use crate::topology::Retention;
-use crate::topology::{CATALOG, Compaction, Topology, is_default};
+use crate::topology::{CATALOG, Compaction, Tiering, Topology, is_default};
 
 /// A cluster's members, logs and operations, as one node knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +33,9 @@ pub struct Overview {
     /// See [`Change::LimitMoveRate`](super::Change::LimitMoveRate).
     #[serde(default)]
     pub move_rate_limit: Option<u64>,
+    /// The location of the archive for tiered storage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<String>,
     /// By name.
     pub members: Vec<MemberView>,
     /// In order of creation.
@@ -125,6 +129,16 @@ pub struct LogView {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub compaction: Compaction,
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tiering: Tiering,
+    /// Only `Client::overview_with_sizes` sets it.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub archived: Option<ArchivedPart>,
+    /// Its records are being restored from a backup, and its clients wait.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_restoring: bool,
     /// A Kafka topic's settings, on its first partition.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -269,6 +283,9 @@ impl Catalog {
             size: None,
             max_record_size: log.record_size_max,
             compaction: log.compaction,
+            tiering: log.tiering,
+            archived: None,
+            is_restoring: log.restoring.is_some(),
             settings: log.settings.clone(),
         });
         Overview {
@@ -280,6 +297,7 @@ impl Catalog {
             shards: self.topology.shard_count,
             replace_dead_after: self.replace_dead_after_ms.map(Duration::from_millis),
             move_rate_limit: self.topology.move_rate_limit,
+            archive: self.topology.archive.as_ref().map(|it| it.location.clone()),
             members,
             logs: logs.collect(),
             operations: self.history.iter().cloned().collect(),

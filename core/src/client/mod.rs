@@ -444,6 +444,12 @@ impl Client {
         );
     }
 
+    /// Makes a fetch end, and not wait, if its records have yet to come from the archive.
+    #[doc(hidden)]
+    pub fn fail_fast(&mut self, group: GroupId, token: u64) {
+        self.log(group).requests.fail_fast(token);
+    }
+
     fn on_request_submitted(
         &mut self,
         now: Nanos,

@@ -18,11 +18,13 @@ use super::rpc::{Purpose, Rpc};
 use crate::frame::client::{
     ArchivedFetchReply, ArchivedTransferReply, ArchivedTrimReply, Fetch, Transfer, TrimRequest,
 };
-use crate::frame::code::{FetchOutcome, ReadMode, TransferOutcome, TrimOutcome};
+use crate::frame::code::{
+    FetchOutcome, NotCommittedReason, ReadMode, TransferOutcome, TrimOutcome,
+};
 use crate::frame::payload::Payload;
 use crate::frame::v2::LEASE_READ_MODE;
 use crate::frame::v2::append::MODE_ATTRIBUTES;
-use crate::frame::v2::fetch::Isolation;
+use crate::frame::v2::fetch::{Isolation, UNAVAILABLE_RETRY_US};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Offset};
 use crate::log::transactions::Stability;
 
@@ -171,6 +173,10 @@ struct Request {
     is_started: bool,
     /// The log is known to reach this trim's offset.
     is_within_log: bool,
+    /// The last reply said that the records have yet to come from the archive or a backup.
+    is_unavailable: bool,
+    /// It ends at such a reply.
+    fails_fast: bool,
 }
 
 /// Tracks a fetch of blocks that a node could not read. That node found them below the committed end after
@@ -186,6 +192,13 @@ struct LostBlocks {
 }
 
 impl Request {
+    /// [`AskError`] cannot grow, so the cause of a timeout accompanies the effect.
+    fn fail(&self, error: AskError, effects: &mut Effects) {
+        let cause = AppendError::NotCommitted(NotCommittedReason::Overloaded);
+        let cause = (self.is_unavailable && error == AskError::TimedOut).then_some(cause);
+        effects.push_with_error(self.kind.failed(self.token, error), cause);
+    }
+
     fn needs_leader(&self) -> bool {
         let any =
             matches!(self.kind, RequestKind::Fetch(fetch, _) if fetch.mode == ReadMode::AnyReplica);
@@ -240,7 +253,14 @@ impl Requests {
             lost_blocks: None,
             is_started: false,
             is_within_log: false,
+            is_unavailable: false,
+            fails_fast: false,
         });
+    }
+
+    pub(super) fn fail_fast(&mut self, token: u64) {
+        let request = self.list.iter_mut().rfind(|it| it.token == token);
+        request.into_iter().for_each(|it| it.fails_fast = true);
     }
 
     /// Whether an unsent request can go to any replica.
@@ -430,7 +450,12 @@ impl Requests {
             _ => Stability::SIZE,
         };
         let is_empty = payload.received.size() <= empty_size && outcome == FetchOutcome::Ok;
+        pending.is_unavailable =
+            outcome == FetchOutcome::Busy && reply.retry_after_us == UNAVAILABLE_RETRY_US;
         let error = match outcome {
+            FetchOutcome::Busy if pending.is_unavailable && pending.fails_fast => {
+                AskError::TimedOut
+            }
             FetchOutcome::Damaged => {
                 pending.on_blocks_lost(now, connection, end_offset);
                 return Some(served);
@@ -488,8 +513,7 @@ impl Requests {
             FetchOutcome::BeyondEnd => AskError::BeyondEnd { end_offset },
             FetchOutcome::Trimmed => AskError::Trimmed { first_offset },
         };
-        let pending = self.list.swap_remove(position);
-        pending.kind.end(token, error, effects);
+        self.list.swap_remove(position).fail(error, effects);
         Some(served)
     }
 
@@ -586,9 +610,7 @@ impl Requests {
             let expired = pending.deadline <= now;
             if expired {
                 let lost = pending.lost_blocks.as_ref().map(|_| AskError::Damaged);
-                pending
-                    .kind
-                    .end(pending.token, lost.unwrap_or(reason), effects);
+                pending.fail(lost.unwrap_or(reason), effects);
             }
             !expired
         });

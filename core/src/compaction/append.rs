@@ -4,14 +4,13 @@
 
 use std::io::Read;
 
-use bytes::BufMut;
 use zrip_decode::streaming::FrameDecoder;
 
 use super::entry::{RECORD_COUNT, put_number};
 use crate::client::{Message, Part};
 use crate::limits::APPEND_PAYLOAD_SIZE_MAX;
 use crate::log::block::RECORD_PREFIX_SIZE;
-use crate::log::block::batch::{ATTRIBUTES_AT, Batch, HEADER_SIZE, NO_TIMESTAMP, seal};
+use crate::log::block::batch::{Batch, HEADER_SIZE, header, seal};
 
 /// The batch attribute for zstd, and zstd's default level.
 const ZSTD: u16 = 4;
@@ -79,25 +78,13 @@ impl Append {
     }
 }
 
-fn batch_header(codec: u16) -> Vec<u8> {
-    let mut header = vec![0; ATTRIBUTES_AT];
-    header.put_u16(codec);
-    header.put_u32(RECORD_COUNT as u32 - 1);
-    header.put_i64(NO_TIMESTAMP);
-    header.put_i64(NO_TIMESTAMP);
-    // No producer id, epoch or sequence.
-    header.put_bytes(0xff, 14);
-    header.put_u32(RECORD_COUNT as u32);
-    header
-}
-
 fn sealed(mut batch: Vec<u8>) -> Batch {
     seal(0, &mut batch);
     Batch::parse(batch.into()).expect("a body holds any record")
 }
 
 fn to_batch(records: &[Message; 2]) -> Batch {
-    let mut batch = batch_header(0);
+    let mut batch = header(0, RECORD_COUNT as u32);
     batch.reserve_exact(records.iter().map(|it| it.size() + FIELDS_SIZE_MAX).sum());
     for (number, message) in (0..).zip(records) {
         let (key, value) = (message.key.as_deref(), message.value.as_deref());
@@ -128,6 +115,6 @@ fn compress(batch: &Batch, size_max: usize) -> Option<Batch> {
     }
     (decoder.read(&mut buffer).ok()? == 0).then_some(())?;
     drop(decoder);
-    compressed.splice(..0, batch_header(ZSTD));
+    compressed.splice(..0, header(ZSTD, RECORD_COUNT as u32));
     Some(sealed(compressed))
 }

@@ -90,7 +90,7 @@ impl Keys {
 
     fn grow(&mut self) {
         let count = self.slot_count_max.min(self.slots.len() * GROWTH);
-let larger = vec![Default::default(); count];
+        let larger = vec![Default::default(); count];
         for slot in std::mem::replace(&mut self.slots, larger) {
             if slot.1 != 0 {
                 let at = self.find(slot.0);

@@ -184,9 +184,12 @@ impl Manifest {
     ) -> Result<Vec<StoredChunk>, Error<L::Cause>> {
         let appends = (logs.read_kept(self.base + number * RECORD_COUNT, size)).await?;
         let (mut chunks, mut plain_size) = (Vec::new(), 0);
-        for append in appends.into_iter().take((self.chunk_count - number) as usize) {
+        for append in appends
+            .into_iter()
+            .take((self.chunk_count - number) as usize)
+        {
             let stored_size = append.size();
-let halves = append.into_records().ok_or(Error::Malformed)?;
+            let halves = append.into_records().ok_or(Error::Malformed)?;
             let Some(Entry::Chunk { records, .. }) = Entry::decode(&halves) else {
                 return Err(Error::Malformed);
             };

@@ -313,7 +313,8 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
 
 /// Gives each field a buffer of its own.
 fn unshare(message: &mut Message) {
-    let headers = (message.headers.iter_mut()).flat_map(|(name, value)| value.iter_mut().chain([name]));
+    let headers =
+        (message.headers.iter_mut()).flat_map(|(name, value)| value.iter_mut().chain([name]));
     for field in headers.chain(&mut message.key).chain(&mut message.value) {
         *field = field.to_vec().into();
     }

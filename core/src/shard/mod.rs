@@ -22,6 +22,7 @@
 #[macro_use]
 mod common;
 
+mod archive;
 mod config;
 mod dispatch;
 mod effects;
@@ -58,7 +59,7 @@ pub use open::OpenError;
 #[doc(hidden)]
 pub use reader::ReadBuffer;
 #[doc(hidden)]
-pub use requests::DeferredReply;
+pub use requests::{ColdRead, ColdResult, DeferredReply};
 pub use shape::Shape;
 pub(crate) use status::limit_alarms;
 #[doc(hidden)]

@@ -9,6 +9,7 @@ pub use super::common::{Counters, Election, ElectionCause, Histogram, ReadCacheU
 use super::input::Shortage;
 use super::status::replica_state;
 use super::{Effects, Shard};
+use crate::archive::ArchivedPart;
 use crate::frame::code::{ReplicaState, Stage, TimeoutReason};
 use crate::id::{GroupId, Nanos, NodeId};
 use crate::topology::{CATALOG, Topology};
@@ -77,6 +78,9 @@ pub struct LogSize {
     pub bytes: u64,
     /// The replica leads.
     pub is_leader: bool,
+    /// Set once it has had an object in the archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archived: Option<ArchivedPart>,
 }
 
 /// Totals over a shard's replicas.
@@ -153,6 +157,11 @@ impl Shard {
                 group: group.id(),
                 bytes: group.untrimmed_size() + kept.map_or(0, |it| groups[it].untrimmed_size()),
                 is_leader: group.raft().is_leader(),
+                archived: group.archived().map(|it| ArchivedPart {
+                    bytes: it.size(),
+                    end: it.end(),
+                    local_start: it.start.max(group.trims().start().0),
+                }),
             }
         });
         sizes.collect()

@@ -19,6 +19,9 @@ const COMPACTED_SEGMENT_SIZE: u64 = 4 << 20;
 /// They grow to this part of the log, which bounds the number of files.
 const COMPACTED_SEGMENT_PART: u64 = 32;
 
+/// A segment of a tiered log is at most this part of its local size limit.
+const LOCAL_SEGMENT_PART: u64 = 4;
+
 fn is_compacted(log: &Log) -> bool {
     log.compaction.is_on() || log.is_kept()
 }
@@ -77,8 +80,13 @@ impl Shape {
         if is_compacted(log) {
             return Some(COMPACTED_SEGMENT_SIZE.min(self.segment_size_max));
         }
-        let size = (log.granularity.bytes?)
-            .max(log.retention?.bytes? / GRANULE_COUNT_MAX)
+        let local = log.tiering.local().and_then(|it| it.bytes);
+        let wanted = [
+            log.granularity.bytes,
+            local.map(|it| it / LOCAL_SEGMENT_PART),
+        ];
+        let size = (wanted.into_iter().flatten().min()?)
+            .max(local.or(log.retention?.bytes)? / GRANULE_COUNT_MAX)
             .max(self.segment_write_size as u64 / 2);
         (size < self.segment_size_max).then_some(size)
     }

@@ -102,6 +102,7 @@ impl Shard {
             Shortage::Memory => "the kernel is short of memory: segments cannot grow",
         });
         alarms.extend(shortage.map(str::to_owned));
+        alarms.extend_from_slice(&self.requests.archive_alarms);
         self.repair().corruption_alarms(&mut alarms);
         self.replication().disk_alarms(&mut alarms);
         self.peers().peer_alarms(&mut alarms);
@@ -183,7 +184,7 @@ fn group_status(group: &Group) -> GroupStatus {
         durable: group.raft().durable().0,
         last: group.tail().last_index().0,
         end_offset: group.end_offset().0,
-        first_offset: group.trims().start().0,
+        first_offset: group.start().0,
         group: group.id().0,
         state: replica_state(group).code(),
     }

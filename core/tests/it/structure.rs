@@ -9,7 +9,7 @@ const CORE: &[&str] = &[
     "sim",
     "compaction pack router",
     "catalog client shard",
-    "raft",
+    "archive raft",
     "gossip lease log topology",
     "frame placement",
     "limits",
@@ -18,6 +18,7 @@ const CORE: &[&str] = &[
 const NET: &[&str] = &[
     "node",
     "control",
+    "archive",
     "shards",
     "event_loop",
     "failure gossip",

@@ -49,7 +49,7 @@ pub(crate) struct Node {
     pub(super) topology: Option<Arc<Topology>>,
     link_share: Option<u64>,
     /// `None` while the node is stopped.
-    pub(super) shard: Option<Shard>,
+    pub(crate) shard: Option<Shard>,
     pub(crate) now: Nanos,
     pub(crate) disk: Disk,
     is_delayed: Box<dyn FnMut(&Effect) -> bool>,
@@ -241,7 +241,7 @@ impl Node {
     }
 
     /// Calls the shard, and performs the effects of the call.
-    pub(super) fn call<T>(&mut self, call: impl FnOnce(&mut Shard, Nanos, &mut Effects) -> T) -> T {
+    pub(crate) fn call<T>(&mut self, call: impl FnOnce(&mut Shard, Nanos, &mut Effects) -> T) -> T {
         let mut effects = Effects::default();
         let shard = self.shard.as_mut().expect("the node runs");
         let result = call(shard, self.now, &mut effects);

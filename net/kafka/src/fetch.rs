@@ -13,7 +13,7 @@ use kafka_protocol::messages::fetch_response::{
 };
 use ringwood_core::client::{Fragments, Isolation, Part};
 use ringwood_core::id::{GroupId, NodeId};
-use ringwood_net::client::{FetchError, Page};
+use ringwood_net::client::{Ends, FetchError, Page};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
@@ -37,6 +37,9 @@ const PARALLEL_COUNT_MAX: usize = 16;
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long a partition that has a quorum, but does not answer, may delay the others.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// A partition that waits for the archive is read again after a pause, which doubles up to the second.
+const COLD_PAUSE_MIN: Duration = Duration::from_millis(2);
+const COLD_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// The state of one connection.
 #[derive(Default)]
@@ -64,6 +67,8 @@ struct Entry {
     aborted: BTreeSet<(u64, u64)>,
     offsets: Option<Offsets>,
     error: Option<Code>,
+    /// Its next records have yet to come from the archive. Other partitions do not wait for them.
+    is_cold: bool,
 }
 
 /// A response in the making.
@@ -274,6 +279,9 @@ impl Response<'_> {
         let log = broker.log_of_group(group).await;
         let mut cut = Ok(None);
         if let Some(log) = &log {
+            if log.restoring.is_some() {
+                return Err(Code::NotLeaderOrFollower);
+            }
             let (epochs, asked_at) = ((known, position.fetched_epoch), self.asked_at.into_std());
             cut = broker.check_epochs(log, epochs, asked_at).await;
             it.format.leader_epoch = epochs::of_records(&log.restores);
@@ -314,8 +322,10 @@ impl Response<'_> {
             }
         }
         let (waiter, mut arrivals) = mpsc::unbounded_channel();
+        let mut pause = COLD_PAUSE_MIN;
         loop {
             self.read_all(&unread).await;
+            self.describe_cold(&unread, deadline).await;
             if self.is_final || self.size >= size_min || Instant::now() >= deadline {
                 return;
             }
@@ -326,8 +336,13 @@ impl Response<'_> {
             };
             watched.extract_if(.., subscribe).for_each(drop);
             unread = watched.clone();
-            if unread.is_empty()
-                && let Ok(Some(arrival)) = timeout_at(deadline, arrivals.recv()).await
+            let until = match unread.is_empty() {
+                true => deadline,
+                false => deadline.min(Instant::now() + pause),
+            };
+            pause = COLD_PAUSE_MAX.min(2 * pause);
+            if unread.iter().all(|at| self.partitions[*at].is_cold)
+                && let Ok(Some(arrival)) = timeout_at(until, arrivals.recv()).await
             {
                 let rest = std::iter::from_fn(|| arrivals.try_recv().ok());
                 for (at, read) in [arrival].into_iter().chain(rest) {
@@ -337,6 +352,30 @@ impl Response<'_> {
                         None => unread.push(at),
                     }
                 }
+            }
+        }
+    }
+
+    /// Gives the partitions that wait for the archive their ends, which consumers need for their lag.
+    async fn describe_cold(&mut self, positions: &[usize], deadline: Instant) {
+        let lacks_ends =
+            |at: &&usize| self.partitions[**at].is_cold && self.partitions[**at].offsets.is_none();
+        let ask = |at: &usize| {
+            (
+                *at,
+                self.broker.client.recent_ends(self.partitions[*at].group),
+            )
+        };
+        for (at, ends) in Vec::from_iter(positions.iter().filter(lacks_ends).map(ask)) {
+            if let Ok(Ok(Ends {
+                stable_end, end, ..
+            })) = timeout_at(deadline + COLD_PAUSE_MAX, ends).await
+            {
+                self.partitions[at].set_offsets(Offsets {
+                    first: None,
+                    stable_end,
+                    end,
+                });
             }
         }
     }
@@ -393,7 +432,9 @@ impl Response<'_> {
                 result => result.unwrap_or(Err(FetchError::TimedOut)),
             };
             let it = &mut self.partitions[at];
+            it.is_cold = matches!(result, Err(FetchError::Unavailable));
             match result {
+                Err(FetchError::Unavailable) => self.memory.set(self.memory_size),
                 Ok(Either::Right(page)) if page.fragments().is_some() => {
                     it.set_offsets(Offsets::of(&page));
                     self.on_full(at);

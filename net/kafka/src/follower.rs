@@ -104,6 +104,7 @@ impl Follower {
                         sleep(RETRY_PAUSE).await;
                         local = Some(partition.read_replica(request));
                     }
+                    Ok(Err(error @ FetchError::Unavailable)) => return Err(error),
                     Ok(Err(FetchError::Trimmed { .. })) => {}
                     _ => _ = this.update(id, |it| it.failed_at = Some(Instant::now())),
                 }

@@ -10,9 +10,11 @@ use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
 use kafka_protocol::messages::{DeleteRecordsResponse, ListOffsetsResponse};
+use ringwood_core::archive::ArchivedPart;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::GROUP_COUNT_MAX;
 use ringwood_net::client::FetchError;
+use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use crate::access::{Kind, Operation, User};
@@ -50,9 +52,14 @@ impl Broker {
         has_epochs: bool,
     ) -> ListOffsetsResponse {
         let mut response = ListOffsetsResponse::default();
+        let archived = OnceCell::new();
         for (name, partitions) in topics {
             let find = async |log: &str, time| match time {
                 ..LATEST_TIERED => Err(Code::UnsupportedVersion),
+                EARLIEST_LOCAL | LATEST_TIERED => self
+                    .find_boundary(log, time, &archived)
+                    .await
+                    .map_err(code_of),
                 LATEST | HIGHEST_TIMESTAMP | 0.. if is_committed_only => {
                     self.find_stable(log, time).await.map_err(code_of)
                 }
@@ -94,11 +101,31 @@ impl Broker {
             0.. => return self.find_time(partition, time).await,
             HIGHEST_TIMESTAMP => return self.find_highest_time(partition).await,
             LATEST => Some(partition.end().await?),
-            EARLIEST | EARLIEST_LOCAL => Some(partition.start().await?),
-            // No record is in tiered storage.
-            _ => partition.end().await.map(|_| None)?,
+            _ => Some(partition.start().await?),
         };
         Ok(offset.map(|offset| (offset, None)))
+    }
+
+    /// The first offset on the disks, or the last in the archive. A request asks once for all `parts`.
+    async fn find_boundary(
+        &self,
+        log: &str,
+        time: i64,
+        parts: &OnceCell<BTreeMap<String, ArchivedPart>>,
+    ) -> Result<Found, FetchError> {
+        let (start, mut part) = (Partition::find(&self.client, log)?.start().await?, None);
+        if self.topology().archive.is_some() {
+            let parts = parts.get_or_try_init(|| self.client.archived_parts()).await;
+            part = parts
+                .or(Err(FetchError::TimedOut))?
+                .get(log)
+                .filter(|it| it.end > start);
+        }
+        let offset = match time {
+            EARLIEST_LOCAL => Some(part.map_or(start, |it| it.local_start)),
+            _ => part.map(|it| it.end - 1),
+        };
+        Ok(offset.map(|it| (it, None)))
     }
 
     /// The first record with at least this timestamp.

@@ -112,7 +112,7 @@ impl<'a> Partition<'a> {
     }
 }
 
-/// A read from the leader that does not wait.
+/// A read from the leader that waits neither for records nor for the archive.
 pub(crate) fn request(from: u64, size_max: usize, isolation: Isolation) -> ReadRequest {
     ReadRequest {
         from,
@@ -120,6 +120,7 @@ pub(crate) fn request(from: u64, size_max: usize, isolation: Isolation) -> ReadR
         wait: Duration::ZERO,
         mode: ReadMode::Committed,
         isolation,
+        fails_fast: true,
     }
 }
 

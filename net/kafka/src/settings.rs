@@ -3,12 +3,14 @@
 //! The catalog stores them as text with the topic's first partition. Retention and compaction are
 //! also properties of each log, which `log alter` can change, so they are read back from there.
 
+pub(crate) mod tiering;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ringwood_core::limits::{LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX};
 use ringwood_core::log::block::batch::SIZE_MAX;
-use ringwood_core::topology::{Compaction, Log, Retention, replication_factor};
+use ringwood_core::topology::{Compaction, Log, Retention, Tiering, replication_factor};
 use ringwood_net::client::Message;
 use ringwood_net::client::admin::LogOptions;
 
@@ -77,8 +79,8 @@ const ALL: &[(&str, Option<&str>, Kind)] = &[
     ),
     ("index.interval.bytes", Some("4096"), Int(0, i32::MAX)),
     ("leader.replication.throttled.replicas", Some(""), Replicas),
-    ("local.retention.bytes", Some("-2"), Long(-2)),
-    ("local.retention.ms", Some("-2"), Long(-2)),
+    (tiering::LOCAL_BYTES, Some("-2"), Long(-2)),
+    (tiering::LOCAL_MS, Some("-2"), Long(-2)),
     (LAG_MAX_MS, Some(NEVER), Long(1)),
     (
         "max.decompressed.message.bytes",
@@ -106,9 +108,9 @@ const ALL: &[(&str, Option<&str>, Kind)] = &[
     ("preallocate", Some("false"), Boolean),
     ("remote.copy.lag.bytes", Some("-1"), Long(-1)),
     ("remote.copy.lag.ms", Some("0"), Long(-1)),
-    ("remote.log.copy.disable", Some("false"), Boolean),
+    (tiering::COPY_DISABLE, Some("false"), Boolean),
     ("remote.log.delete.on.disable", Some("false"), Boolean),
-    ("remote.storage.enable", Some("false"), Boolean),
+    (tiering::ENABLE, Some("false"), Boolean),
     (RETENTION_BYTES, Some("-1"), Long(i64::MIN)),
     (RETENTION_MS, Some("-1"), Long(-1)),
     // The lowest value is that of Kafka 3.
@@ -228,15 +230,17 @@ pub(crate) fn of(log: &Log) -> Settings {
         log.retention,
         log.compaction,
         log.record_size_max,
+        log.tiering,
     )
 }
 
-/// Corrects stored settings where a log's retention, compaction or size limit differs from them.
+/// Corrects stored settings where a log's retention, compaction, size limit or tiering differs from them.
 pub(crate) fn reconcile(
     settings: &Settings,
     retention: Option<Retention>,
     compaction: Compaction,
     record_size_max: Option<u64>,
+    tiering: Tiering,
 ) -> Settings {
     let (mut settings, limits) = (settings.clone(), retention.unwrap_or_default());
     settings.extend(record_size_max.map(|it| (MESSAGE_BYTES.into(), it.to_string())));
@@ -272,14 +276,20 @@ pub(crate) fn reconcile(
         .into_iter()
         .filter(|it| deletes || !is_retention(it.0))
     {
-        if number(&settings, name).map(|it| it.div_ceil(unit)) != limit {
-            match limit.map(|it| it.saturating_mul(unit).min(i64::MAX as u64)) {
-                Some(limit) => settings.insert(name.into(), limit.to_string()),
-                None => settings.remove(name),
-            };
-        }
+        reconcile_number(&mut settings, name, limit, unit);
     }
+    tiering::reconcile(&mut settings, tiering);
     settings
+}
+
+/// The log's `limit` counts in multiples of the setting's `unit`.
+fn reconcile_number(settings: &mut Settings, name: &str, limit: Option<u64>, unit: u64) {
+    if number(settings, name).map(|it| it.div_ceil(unit)) != limit {
+        match limit.map(|it| it.saturating_mul(unit).min(i64::MAX as u64)) {
+            Some(limit) => settings.insert(name.into(), limit.to_string()),
+            None => settings.remove(name),
+        };
+    }
 }
 
 /// Validates and applies edits.
@@ -313,9 +323,6 @@ pub(crate) fn edit(mut settings: Settings, edits: &[Edit]) -> Result<Settings, E
         let value = kind.normalise(&value).map_err(|why| invalid(&why))?;
         match (name.as_str(), value.as_str()) {
             ("compression.gzip.level", "0") => return Err(invalid("must be -1, or 1 to 9")),
-            ("remote.storage.enable", "true") => {
-                return Err(invalid("must be false: Ringwood has no tiered storage"));
-            }
             _ => settings.insert(name.clone(), value),
         };
     }
@@ -372,7 +379,7 @@ pub(crate) fn log_options(old: &Settings, new: &Settings) -> LogOptions {
     if let Some(bytes) = changed("segment.bytes") {
         options = options.segment_size(bytes);
     }
-    options
+    tiering::log_options(options, old, new)
 }
 
 /// Below feature level 2, the catalog stores only retention. This removes the other settings that

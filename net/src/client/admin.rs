@@ -18,6 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ringwood_core::archive::ArchivedPart;
 use ringwood_core::catalog::Catalog;
 #[doc(inline)]
 pub use ringwood_core::catalog::access::UserView;
@@ -60,7 +61,12 @@ impl Client {
     pub async fn overview_with_sizes(&self) -> Result<Overview, CatalogError> {
         let (overview, sizes) = tokio::join!(self.overview(), self.log_sizes());
         let (mut overview, sizes) = (overview?, sizes.unwrap_or_default());
+        let archived = match overview.archive {
+            Some(_) => self.archived_parts().await.unwrap_or_default(),
+            None => BTreeMap::new(),
+        };
         for log in &mut overview.logs {
+            log.archived = archived.get(&log.name).copied();
             log.size = sizes.get(&log.name).copied();
         }
         Ok(overview)
@@ -70,6 +76,12 @@ impl Client {
     /// missing if none of its replicas answers. Nodes of release 0.1.1 refuse the request.
     pub async fn log_sizes(&self) -> Result<BTreeMap<String, u64>, CatalogError> {
         self.query(Request::Sizes).await
+    }
+
+    /// The logs that have had an object in the archive, by name.
+    #[doc(hidden)]
+    pub async fn archived_parts(&self) -> Result<BTreeMap<String, ArchivedPart>, CatalogError> {
+        self.query(Request::ArchivedParts).await
     }
 
     /// All users if this client is an administrator, and otherwise its own user.
@@ -181,8 +193,10 @@ impl Client {
     /// Refuses a change of which an older node would apply only a part. A new cluster is at level 0 until
     /// its catalog starts.
     async fn check_level(&self, change: &Change) -> Result<(), CatalogError> {
-        if change.sets_record_size() && (1..Level::V3.0).contains(&self.overview().await?.level) {
-            return Err(Refusal::below_level(Level::V3, "records above 1 MiB").into());
+        if let Some(feature) = change.level_3_feature()
+            && (1..Level::V3.0).contains(&self.overview().await?.level)
+        {
+            return Err(Refusal::below_level(Level::V3, feature).into());
         }
         Ok(())
     }

@@ -194,6 +194,28 @@ impl Calls {
         timeout(self.timeout, ask).await.ok()?.ok()?.ok()
     }
 
+    /// The same with bytes after the request. It gives a frozen node little time, so that the caller can try others.
+    pub(super) async fn call_with<T: Reply>(
+        &self,
+        address: &str,
+        request: Local,
+        data: &[u8],
+    ) -> Option<Result<T, CallError>> {
+        let channel = timeout(CONNECT_TIMEOUT, self.channel(address, false))
+            .await
+            .ok()?
+            .ok()?;
+        let request = serde_json::to_vec(&Request::Local(request)).expect("plain data");
+        let call = channel.send([&request[..], b"\0", data].concat(), T::decode);
+        Some(
+            timeout(self.timeout / 4, call)
+                .await
+                .ok()?
+                .ok()?
+                .map(AnyReply::take),
+        )
+    }
+
     /// Sends a request to a node's Kafka listener, once. It may wait there, like a long poll.
     pub(super) async fn call_listener(
         &self,

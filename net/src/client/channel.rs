@@ -75,6 +75,14 @@ impl Channel {
         if body.len() > v2::CALL_SIZE_MAX {
             return Ok(Err(too_large().into()));
         }
+        self.send(body, decode).await
+    }
+
+    pub(super) async fn send(
+        &self,
+        body: Vec<u8>,
+        decode: Decoder,
+    ) -> io::Result<Result<AnyReply, CallError>> {
         let (reply, replied) = oneshot::channel();
         let _ = self.requests.send((body, reply));
         let body = replied

@@ -139,11 +139,15 @@ impl Driver {
                     group,
                     request,
                     isolation,
+                    fails_fast,
                     answer,
                 } => {
                     let (now, effects) = (clock::now(), &mut self.effects);
                     self.core
                         .fetch(now, group, token, request, isolation, effects);
+                    if fails_fast {
+                        self.core.fail_fast(group, token);
+                    }
                     (Waiter::Fetch(answer), Input::Tick)
                 }
                 Command::Transfer { group, to, answer } => (
@@ -305,8 +309,9 @@ impl Driver {
     fn perform(&mut self) -> bool {
         let any = !self.effects.is_empty();
         while let Some((effect, error)) = self.effects.take_with_error() {
-            let failed = |cause| match error {
-                Some(_) => Failed::Denied,
+            let failed = |cause| match error.as_deref() {
+                Some(ringwood_core::client::AppendError::Denied) => Failed::Denied,
+                Some(_) => Failed::Unavailable,
                 None => Failed::Other(cause),
             };
             match effect {

@@ -81,7 +81,7 @@ pub enum FetchError {
         first_offset: u64,
     },
     /// The responding node's copy is corrupt.
-    #[error("the records are corrupt on the responding node")]
+    #[error("the records are corrupt on the responding node, or in the archive")]
     Damaged,
     /// The response held invalid or unexpected blocks.
     #[error(transparent)]
@@ -112,12 +112,18 @@ pub enum FetchError {
     /// a backup. Offsets may mean other records there.
     #[error("another cluster has taken this one's place")]
     OtherCluster,
+    /// The records are in an archive that did not answer in time, or the log is being restored.
+    #[error(
+        "the records are unavailable: the archive does not answer, or the log is being restored"
+    )]
+    Unavailable,
 }
 
 /// Why a fetch, trim or transfer has no answer.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Failed {
     Denied,
+    Unavailable,
     Other(AskError),
 }
 
@@ -125,6 +131,7 @@ impl From<Failed> for FetchError {
     fn from(failed: Failed) -> Self {
         match failed {
             Failed::Denied => Self::Denied,
+            Failed::Unavailable => Self::Unavailable,
             Failed::Other(error) => error.into(),
         }
     }
@@ -134,6 +141,7 @@ impl From<Failed> for TransferError {
     fn from(failed: Failed) -> Self {
         match failed {
             Failed::Denied => Self::Denied,
+            Failed::Unavailable => AskError::TimedOut.into(),
             Failed::Other(error) => error.into(),
         }
     }
@@ -144,7 +152,7 @@ impl FetchError {
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::NoLeader | Self::Unreachable | Self::TimedOut => true,
+            Self::NoLeader | Self::Unreachable | Self::TimedOut | Self::Unavailable => true,
             Self::UnknownLog
             | Self::BeyondEnd { .. }
             | Self::Trimmed { .. }

@@ -8,6 +8,7 @@
 //! atomic and conditional batches, [leases](lease) and [administration](admin).
 
 pub mod admin;
+mod archive;
 mod batch;
 mod builder;
 mod calls;

@@ -205,6 +205,7 @@ pub(super) enum Command {
         group: GroupId,
         request: FetchRequest,
         isolation: ringwood_core::client::Isolation,
+        fails_fast: bool,
         answer: oneshot::Sender<Result<FetchedBlocks, Failed>>,
     },
     Transfer {

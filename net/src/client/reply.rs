@@ -6,6 +6,7 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 
+use ringwood_core::archive::{ArchivedPart, ImportError, Imported};
 use ringwood_core::catalog::access::acl::Acl;
 use ringwood_core::catalog::access::{QuotaRule, UserReply};
 use ringwood_core::catalog::call::{Accepted, CallError};
@@ -52,6 +53,9 @@ replies! {
     IgnoredAny,
     serde_json::Value,
     BTreeMap<String, u64>,
+    BTreeMap<String, ArchivedPart>,
+    Option<String>,
+    Result<Imported, ImportError>,
     Accepted,
     Catalog,
     Level,

@@ -8,13 +8,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use ringwood_core::compaction::{Cleaner, Error, Host, Logs, Policy};
 use ringwood_core::id::{GroupId, NodeId};
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Control, Shared, TIMEOUT};
@@ -22,7 +20,7 @@ use crate::client::{Cause, Client, ClientBuilder, FetchError, loopback};
 use crate::clock;
 use crate::disk::disk_space;
 use crate::notices::Notices;
-use crate::threading::{AbortOnPanic, lock};
+use crate::threading::{TaskThread, lock};
 
 /// The pause between two looks at a log, or [`PAUSE_PER_LOG`] for each log if that is longer.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -84,9 +82,6 @@ struct Node<'a> {
     working_since: Cell<Instant>,
 }
 
-/// Dropping it stops the thread.
-struct Running(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
-
 impl Control {
     /// Never ends.
     pub(super) async fn clean(&self) {
@@ -100,7 +95,7 @@ impl Control {
                 dir: self.setup.dir.clone(),
                 notices: self.setup.notices.clone(),
             };
-            match cleaners.start() {
+            match TaskThread::start("cleaner", || cleaners.run()) {
                 Ok(_running) => std::future::pending().await,
                 Err(error) => {
                     let text = format!("cannot start the thread that compacts logs: {error}");
@@ -112,43 +107,9 @@ impl Control {
     }
 }
 
-impl Drop for Running {
-    fn drop(&mut self) {
-        if let Some((stop, thread)) = self.0.take() {
-            drop(stop);
-            let _ = thread.join();
-        }
-    }
-}
-
 impl Cleaners {
-    fn start(self) -> std::io::Result<Running> {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let (stop, stopped) = oneshot::channel();
-        let (started, result) = std::sync::mpsc::channel();
-        let thread = std::thread::Builder::new().name("cleaner".into());
-        let thread = thread.spawn(move || {
-            let _abort = AbortOnPanic;
-            // A runtime cannot be dropped on the caller's thread, so it is built here.
-            let runtime = match runtime.enable_all().build() {
-                Ok(runtime) => runtime,
-                Err(error) => return drop(started.send(error)),
-            };
-            drop(started);
-            let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICENESS);
-            runtime.block_on(async {
-                tokio::select! {
-                    _ = stopped => {}
-                    () = self.run() => {}
-                }
-            });
-            runtime.shutdown_background();
-        })?;
-        let running = Running(Some((stop, thread)));
-        result.recv().map_or(Ok(running), Err)
-    }
-
-    async fn run(&self) {
+    async fn run(self) {
+        let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICENESS);
         let client = loop {
             match self.builder.clone().connect().await {
                 Ok(client) => break client,
@@ -164,7 +125,7 @@ impl Cleaners {
             let mut backlogs = Vec::new();
             for group in self.shared.leaderships.groups() {
                 let log = self.shared.published.borrow().logs.get(&group).cloned();
-                if let Some(log) = log.filter(|it| it.compaction.is_on())
+                if let Some(log) = log.filter(|it| it.compaction.is_on() && it.restoring.is_none())
                     && let Some(logs) = client.compacted(&log.name, group)
                     && let Ok(Ok(offsets)) = timeout(TIMEOUT, logs.offsets(false)).await
                 {
@@ -189,7 +150,7 @@ impl Cleaners {
             (lock(&self.shared.compaction).failing).retain(|it| turns.contains_key(it));
             for group in led.into_iter().take_while(|_| self.shared.may_clean()) {
                 let log = self.shared.published.borrow().logs.get(&group).cloned();
-                let Some(log) = log.filter(|it| it.kept.is_some()) else {
+                let Some(log) = log.filter(|it| it.kept.is_some() && it.restoring.is_none()) else {
                     continue;
                 };
                 let Some(logs) = client.compacted(&log.name, group) else {

@@ -10,9 +10,11 @@
 //! | `propose` | commits an entry and waits for its result |
 //! | `writes` | executes clients' changes, lease commands and upgrades |
 //! | `lead` | what only the catalog's leader does: snapshots, lease expiry, replacing dead nodes |
+//! | `archive` | starts the thread of tiered storage |
 //! | `clean` | starts the thread that compacts logs |
 //! | `requests`, `survey`, `disks` | answers clients, and asks other nodes how they are |
 
+mod archive;
 mod clean;
 mod disks;
 mod follow;
@@ -39,6 +41,7 @@ use ringwood_core::catalog::unguarded::Stamps;
 use ringwood_core::catalog::{Catalog, FollowError, Follower, Outcome, Refusal};
 use ringwood_core::id::{GroupId, NodeId, ShardId};
 use ringwood_core::lease::BACKUP_LEASE;
+use ringwood_core::shard::{ColdRead, ColdResult};
 use ringwood_core::topology::{CATALOG, Report, Settled, Topology};
 use serde_json::Value;
 use tokio::sync::{Notify, OnceCell, mpsc, oneshot, watch};
@@ -50,7 +53,7 @@ use self::leadership::Leaderships;
 use crate::client::{Client, loopback};
 use crate::clock;
 use crate::config::{Addresses, Identity};
-use crate::event_loop::ShardEvent;
+use crate::event_loop::{Command, ShardEvent};
 use crate::gossip::MemberState;
 use crate::notices::Notices;
 use crate::security::Security;
@@ -91,6 +94,7 @@ pub(crate) struct Shared {
     pub(crate) leaderships: Leaderships,
     /// The shards bound the calls that are unanswered.
     pub(crate) listener: Mutex<Option<mpsc::UnboundedSender<ListenerCall>>>,
+    pub(crate) archive_metrics: Arc<Mutex<crate::archive::Metrics>>,
     /// See [`BACKUP_LEASE`].
     is_cleaning_paused: AtomicBool,
     /// See [`LAST_BACKUP_LEASE`].
@@ -117,6 +121,8 @@ struct Control {
     /// After a recovery, the revision that records the position in the log; otherwise 0.
     first_usable_revision: u64,
     client: OnceCell<Client>,
+    /// Leads to the thread of tiered storage, once that runs.
+    cold_reads: OnceCell<mpsc::UnboundedSender<(ShardId, ColdRead)>>,
     /// Signalled after the catalog or a field below has changed.
     changed: watch::Sender<()>,
     /// Signalled when a lease has changed hands.
@@ -173,6 +179,7 @@ impl ControlThread {
             racks: watch::Sender::new(catalog.racks()),
             leaderships: Leaderships::default(),
             listener: Mutex::default(),
+            archive_metrics: Arc::default(),
             is_cleaning_paused: AtomicBool::new(false),
             last_backup: last_backup(&catalog).into(),
             compaction: Mutex::default(),
@@ -221,6 +228,7 @@ impl Control {
             setup,
             shared,
             client: OnceCell::new(),
+            cold_reads: OnceCell::new(),
             changed: watch::Sender::default(),
             handovers: watch::Sender::default(),
             moved: Notify::new(),
@@ -245,6 +253,14 @@ impl Control {
             match event {
                 ShardEvent::Call(caller, principal, call) => {
                     spawn_local(Rc::clone(self).answer(caller, principal, call));
+                    continue;
+                }
+                ShardEvent::ColdRead(shard, read) => {
+                    match self.cold_reads.get() {
+                        Some(reads) => _ = reads.send((shard, *read)),
+                        None => (self.setup.shards)
+                            .command(shard, Command::ColdRead(read, ColdResult::Unavailable)),
+                    }
                     continue;
                 }
                 ShardEvent::Excluded(reason) => {
@@ -300,6 +316,7 @@ impl Control {
                 self.report(),
                 self.announce(),
                 self.lead(),
+                self.archive(),
                 self.clean()
             );
         };

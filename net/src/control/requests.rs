@@ -1,9 +1,11 @@
 //! Answers the requests in `Call` frames.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use ringwood_core::catalog::access::{Need, Principal, Resource, Right, UserReply};
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Operation, OperationState, Overview, Refusal};
@@ -17,11 +19,11 @@ use tokio::time::timeout;
 
 use super::survey::PARALLEL_COUNT_MAX;
 use super::{Control, TIMEOUT};
-use crate::clock;
-use crate::event_loop::Caller;
+use crate::event_loop::{Caller, Command};
 use crate::gossip::MemberState;
 use crate::security::audit::{Actor, Kind};
 use crate::threading::lock;
+use crate::{archive, clock};
 
 /// How long a request for an operation's progress waits for its end.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
@@ -32,8 +34,10 @@ fn encode(answer: &impl Serialize) -> Vec<u8> {
 
 impl Control {
     pub(super) async fn answer(self: Rc<Self>, caller: Caller, sender: Principal, call: Call) {
-        let result = match serde_json::from_slice(&call.body) {
-            Ok(request) => self.dispatch_unguarded(caller, sender, request).await,
+        let mut json = Bytes::from(call.body);
+        let data = json.split_off(json.iter().position(|it| *it == 0).unwrap_or(json.len()));
+        let result = match serde_json::from_slice(&json) {
+            Ok(request) => self.dispatch_unguarded(caller, sender, request, data).await,
             Err(error) => {
                 let reason = format!(
                     "the node does not understand the request: {:.200}",
@@ -61,6 +65,7 @@ impl Control {
         caller: Caller,
         sender: Principal,
         mut request: Request,
+        data: Bytes,
     ) -> Result<Vec<u8>, CallError> {
         let is_join = matches!(
             request,
@@ -70,7 +75,7 @@ impl Control {
             }
         );
         let Some((id, guard @ None)) = request.as_write() else {
-            return self.dispatch(caller, sender, request).await;
+            return self.dispatch(caller, sender, request, data).await;
         };
         if is_join && self.catalog().topology().level >= Level::V2 {
             let reason = "the joining node runs an older release than the cluster";
@@ -80,7 +85,7 @@ impl Control {
         }
         let origin = caller.origin(*id);
         *guard = Some(self.stamps.borrow().guard(clock::now(), origin));
-        self.dispatch(caller, sender, request)
+        self.dispatch(caller, sender, request, data)
             .await
             .map_err(|error| {
                 let stamp = self.catalog().stamp(clock::now());
@@ -93,6 +98,7 @@ impl Control {
         caller: Caller,
         sender: Principal,
         request: Request,
+        data: Bytes,
     ) -> Result<Vec<u8>, CallError> {
         let mut actor = Actor::native(Some(&sender), caller.address);
         if let Request::Apply {
@@ -107,7 +113,7 @@ impl Control {
         if matches!(sender, Principal::User(_)) && request != Request::Overview {
             self.within(self.setup.security.await_policy()).await?;
         }
-        let result = self.execute(&actor, sender, request).await;
+        let result = self.execute(&actor, sender, request, data).await;
         if let Err(CallError::Refused(refusal)) = &result
             && refusal.check == Check::Denied
         {
@@ -123,6 +129,7 @@ impl Control {
         actor: &Actor,
         sender: Principal,
         request: Request,
+        data: Bytes,
     ) -> Result<Vec<u8>, CallError> {
         let policy = Arc::clone(self.catalog().policy());
         let principal = policy.authorise(sender, &request)?;
@@ -132,7 +139,18 @@ impl Control {
                 policy.redact(&principal, &mut overview);
                 encode(&overview)
             }
-            Request::Sizes => encode(&self.log_sizes().await),
+            Request::Sizes => {
+                let sizes = self.log_sizes().await.into_iter();
+                encode(&BTreeMap::from_iter(
+                    sizes.map(|(name, it)| (name, it.bytes)),
+                ))
+            }
+            Request::ArchivedParts => {
+                let sizes = self.log_sizes().await.into_iter();
+                encode(&BTreeMap::from_iter(
+                    sizes.filter_map(|(name, it)| Some((name, it.archived?))),
+                ))
+            }
             Request::Users => {
                 self.catch_up().await?;
                 let users = self.catalog().policy().users_seen_by(&principal);
@@ -200,11 +218,15 @@ impl Control {
                 offset,
                 until,
             } => encode(&self.watch_lease(&name, offset, until).await?),
-            Request::Local(request) => self.dispatch_local(request).await?,
+            Request::Local(request) => self.dispatch_local(request, data).await?,
         })
     }
 
-    async fn dispatch_local(self: &Rc<Self>, request: Local) -> Result<Vec<u8>, CallError> {
+    async fn dispatch_local(
+        self: &Rc<Self>,
+        request: Local,
+        data: Bytes,
+    ) -> Result<Vec<u8>, CallError> {
         match request {
             Local::Replicas => {
                 let mut replicas = self.setup.shards.summaries().await;
@@ -243,6 +265,20 @@ impl Control {
             }
             Local::MarkLevel(level) => return Ok(encode(&self.mark_level(level).await?)),
             Local::BalanceLeaders => self.setup.shards.rebalance(),
+            Local::ProbeArchive(location, id) => {
+                return Ok(encode(
+                    &archive::probe(&location, id, false, self.me()).await.err(),
+                ));
+            }
+            Local::Import(request) => {
+                let (reply, answer) = oneshot::channel();
+                let command = Command::Import(request, data.slice(data.len().min(1)..), reply);
+                let shard = self.published().logs.get(&request.group).map(|it| it.shard);
+                self.setup
+                    .shards
+                    .command(shard.unwrap_or_default(), command);
+                return Ok(encode(&answer.await.map_err(|_| CallError::Unknown)?));
+            }
             Local::Listener(request) => {
                 let (reply, answer) = oneshot::channel();
                 let listener = lock(&self.shared.listener).clone();

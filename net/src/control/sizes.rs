@@ -17,18 +17,18 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl Control {
     /// Each log's size on its leader, or else on its largest replica that answers.
-    pub(super) async fn log_sizes(&self) -> BTreeMap<String, u64> {
+    pub(super) async fn log_sizes(&self) -> BTreeMap<String, LogSize> {
         let (mut nodes, states) = (self.all_nodes(), self.gossip_states());
         nodes.retain(|it| !matches!(states.get(it), Some(MemberState::Dead | MemberState::Left)));
         let topology = self.published();
         let logs = topology.logs.range(GroupId(1)..);
         let mut awaited =
             BTreeSet::from_iter(logs.filter(|(_, log)| !log.is_kept()).map(|(id, _)| *id));
-        let (mut best, complete) = (BTreeMap::<GroupId, (bool, u64)>::new(), Notify::new());
+        let (mut best, complete) = (BTreeMap::<GroupId, LogSize>::new(), Notify::new());
         let asking = self.ask_each::<Vec<LogSize>, _>(nodes, Local::Sizes, |_, answer| {
             for it in answer.into_iter().flat_map(|(_, sizes)| sizes) {
-                let known = best.entry(it.group).or_default();
-                *known = (it.is_leader, it.bytes).max(*known);
+                let known = best.entry(it.group).or_insert(it);
+                *known = std::cmp::max_by_key(it, *known, |it| (it.is_leader, it.bytes));
                 if it.is_leader {
                     awaited.remove(&it.group);
                 }
@@ -41,7 +41,7 @@ impl Control {
             _ = timeout(WAIT_MAX, asking) => {}
             () = complete.notified() => {}
         }
-        let named = |(id, (_, bytes))| Some((topology.logs.get(&id)?.name.clone(), bytes));
+        let named = |(id, size)| Some((topology.logs.get(&id)?.name.clone(), size));
         best.into_iter().filter_map(named).collect()
     }
 

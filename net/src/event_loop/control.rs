@@ -5,13 +5,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ringwood_core::archive::{Import, ImportError, Imported, Offer, Tier};
 use ringwood_core::catalog::access::Principal;
 use ringwood_core::catalog::unguarded::Origin;
 use ringwood_core::frame::v2::Call;
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId, Term};
 use ringwood_core::placement::Placement;
-use ringwood_core::shard::Shape;
 use ringwood_core::shard::observe::{Election, Observation};
+use ringwood_core::shard::{ColdRead, ColdResult, Shape};
 use ringwood_core::topology::{ReplicaSummary, Report, Topology};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
@@ -27,6 +28,8 @@ const CALLS_SIZE_MAX: usize = 32 << 20;
 const NODE_CALLS_SIZE: usize = 4 << 20;
 /// What a call is charged in addition to its body.
 const CALL_OVERHEAD: usize = 1024;
+/// Unanswered fetches of archived records. Further ones are told to retry.
+const COLD_READ_COUNT_MAX: usize = 32;
 
 /// From the control thread to a shard.
 #[derive(Debug)]
@@ -41,6 +44,15 @@ pub(crate) enum Command {
     Observe(UnboundedSender<ShardObservation>),
     Elections(UnboundedSender<Vec<Election>>),
     Rebalance,
+    Tiers(UnboundedSender<Vec<Tier>>),
+    Offer(GroupId, Box<Offer>),
+    ColdRead(Box<ColdRead>, ColdResult),
+    ArchiveAlarms(Vec<String>),
+    Import(
+        Import,
+        Bytes,
+        oneshot::Sender<Result<Imported, ImportError>>,
+    ),
 }
 
 /// From a shard to the control thread.
@@ -54,6 +66,8 @@ pub(crate) enum ShardEvent {
         term: Term,
         is_leader: bool,
     },
+    /// It counts against a limit until its `Command::ColdRead`.
+    ColdRead(ShardId, Box<ColdRead>),
     /// The node must stop permanently, for this reason.
     Excluded(String),
     /// The console requests the recent elections of these nodes.
@@ -102,6 +116,7 @@ pub(crate) struct ControlLink {
     events: UnboundedSender<ShardEvent>,
     call_counts: BTreeMap<ConnectionId, usize>,
     calls_size: usize,
+    cold_read_count: usize,
 }
 
 impl ControlLink {
@@ -111,6 +126,7 @@ impl ControlLink {
             events,
             call_counts: BTreeMap::new(),
             calls_size: 0,
+            cold_read_count: 0,
         }
     }
 
@@ -188,6 +204,18 @@ impl EventLoop {
                 }
                 Command::Elections(reply) => _ = reply.send(self.shard.recent_elections(now)),
                 Command::Rebalance => self.shard.rebalance(),
+                Command::Tiers(reply) => _ = reply.send(self.shard.tiers()),
+                Command::Offer(group, offer) => {
+                    self.shard.offer(now, group, *offer, &mut self.effects)
+                }
+                Command::ColdRead(read, result) => {
+                    self.control.cold_read_count -= 1;
+                    (self.shard).finish_cold_read(now, &read, result, &mut self.effects);
+                }
+                Command::ArchiveAlarms(alarms) => self.shard.set_archive_alarms(alarms),
+                Command::Import(request, blocks, reply) => {
+                    _ = reply.send(self.shard.import(now, &request, &blocks, &mut self.effects));
+                }
             }
         }
     }
@@ -213,6 +241,25 @@ impl EventLoop {
             self.ring.close(&socket);
         }
         self.peers.set_gossiped(&self.board.moved());
+    }
+
+    pub(super) fn send_cold_reads(&mut self, now: Nanos) {
+        while let Some(read) = self.shard.take_cold_read() {
+            let link = &mut self.control;
+            if link.cold_read_count < COLD_READ_COUNT_MAX {
+                link.cold_read_count += 1;
+                let _ = link
+                    .events
+                    .send(ShardEvent::ColdRead(link.shard, Box::new(read)));
+            } else {
+                (self.shard).finish_cold_read(
+                    now,
+                    &read,
+                    ColdResult::Unavailable,
+                    &mut self.effects,
+                );
+            }
+        }
     }
 
     /// Sending fails only when the node is stopping.

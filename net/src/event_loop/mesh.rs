@@ -21,7 +21,7 @@ struct Inbox {
     /// Bytes in `envelopes`.
     size: AtomicUsize,
     handovers: ArrayQueue<Handover>,
-    /// The control thread sends these only in answer to calls and catalog changes.
+    /// Each answers a call, a catalog change or a fetch, or is awaited by its sender.
     commands: SegQueue<Command>,
     waker: Waker,
 }

@@ -276,6 +276,7 @@ impl EventLoop {
             self.update_date(now);
             self.shard.step(now, Input::TurnEnd, &mut self.effects);
             self.expand();
+            self.send_cold_reads(now);
             self.perform(now)?;
             self.send_events();
             let is_gone = self.shard.is_gone() && !self.connections.is_closing_any();

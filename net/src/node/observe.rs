@@ -13,6 +13,7 @@ use ringwood_core::topology::Topology;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Node;
+use crate::archive;
 use crate::config::read_topology;
 pub use crate::control::{Compaction, LAST_BACKUP_LEASE};
 use crate::control::{ListenerCall, Shared};
@@ -46,6 +47,8 @@ pub struct NodeObservation {
     pub gossip: Members,
     /// The available and total bytes of the data directory's file system.
     pub disk: Option<(u64, u64)>,
+    /// Its use of tiered storage.
+    pub archive: archive::Metrics,
 }
 
 impl NodeObservation {
@@ -120,6 +123,7 @@ impl Observer {
                 _ => Members::default(),
             },
             disk: disk_space(plan.root.path()),
+            archive: *lock(&self.control.archive_metrics),
         })
     }
 

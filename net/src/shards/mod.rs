@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 
 use crossbeam::channel::{Sender, bounded};
+use ringwood_core::archive::Tier;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::v2;
 use ringwood_core::id::ShardId;
@@ -167,6 +168,18 @@ impl Shards {
     /// The elections that this node has won recently.
     pub(crate) async fn elections(&self) -> Vec<Election> {
         self.collect(Command::Elections).await.concat()
+    }
+
+    /// The tiered logs that this node leads.
+    pub(crate) async fn tiers(&self) -> Vec<Tier> {
+        self.collect(Command::Tiers).await.concat()
+    }
+
+    /// The shard must be one of the published topology.
+    pub(crate) fn command(&self, shard: ShardId, command: Command) {
+        if let Some(running) = self.0.upgrade() {
+            running.mesh.command(shard, command);
+        }
     }
 
     /// Sends a command to all shards, and gathers the replies.

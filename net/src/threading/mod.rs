@@ -1,9 +1,11 @@
 //! Helpers for the threads of a node and a client.
 
+mod task;
 mod worker;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+pub(crate) use task::TaskThread;
 pub(crate) use worker::Worker;
 
 /// Locks a mutex and ignores poisoning: no panic under these locks leaves inconsistent state.

@@ -1,33 +1,35 @@
-//! Copies a running cluster's new blocks to data objects, and then writes the manifest.
+//! Copies a running cluster's new blocks to objects, and then writes the manifest.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
+use ringwood_core::archive::{Builder, Writer};
 use ringwood_core::catalog::Catalog;
 use ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
-use ringwood_core::client::Fragments;
-use ringwood_core::frame::sum::Sum;
+use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
 use ringwood_core::lease::BACKUP_LEASE;
-use ringwood_core::log::block::Block;
 use ringwood_core::topology::Log;
-use ringwood_net::client::{Client, FetchError, ReadMode, ReadRequest};
+use ringwood_net::client::{Client, FetchError, ReadRequest};
+use ringwood_net::clock::random_u64;
 use tokio::task::JoinHandle;
 
-use super::cut::{Cut, Cuts, FETCH_SIZE, Part, cut_all, cut_one};
+use super::cut::{Cut, Cuts, Part, cut_all, cut_one};
 use super::exclude::{Excluded, read_failure};
-use super::manifest::{self, LogCopy, Manifest, Piece};
+use super::manifest::{self, LogCopy, Manifest, object_path};
 use super::previous::{self, Previous};
 use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
 use crate::remote::connect;
 
-/// An object is closed before it would exceed this size, unless it is empty. Small logs share one.
+/// An object is closed before it would exceed this size, unless it is empty.
 const OBJECT_SIZE: usize = 8 << 20;
-const UPLOAD_COUNT_MAX: usize = 4;
-/// Progress is saved whenever the number of objects has doubled, and at least after this many.
-const PROGRESS_DISTANCE_MAX: u64 = 512;
+/// The uploads in flight, and their bytes.
+const UPLOAD_COUNT_MAX: usize = 32;
+const UPLOADS_SIZE_MAX: usize = 4 * OBJECT_SIZE;
+/// Progress is saved whenever the copied bytes have doubled, and at least after this many, or this time.
+const PROGRESS_DISTANCE_MAX: u64 = 4 << 30;
+const PROGRESS_PAUSE_MAX_MS: u64 = 3_600_000;
 /// How often a copy starts again because the cluster has changed under it.
 const ATTEMPT_COUNT_MAX: usize = 20;
 /// Compaction resumes this long after a run has failed.
@@ -57,15 +59,10 @@ enum Stop {
 struct Backup<'a> {
     client: &'a Client,
     store: &'a Store,
-    /// Its pieces are those since its parent.
     manifest: Manifest,
-    /// Unique to this run.
-    folder: String,
-    object: Vec<u8>,
-    object_count: u64,
-    /// The number of objects at which progress is saved next.
+    /// The copied bytes at which progress is saved next.
     progress_due: u64,
-    uploads: VecDeque<JoinHandle<Result<(), Failure>>>,
+    uploads: VecDeque<(usize, JoinHandle<Result<(), Failure>>)>,
     copied_size: u64,
     /// See [`Previous::lead`].
     lead: u64,
@@ -81,24 +78,22 @@ pub(crate) async fn create(
     let (mut warnings, excluded) = (Vec::new(), &options.excluded);
     let Previous {
         mut manifest,
+        parent,
         complete,
         lead,
     } = previous::check(client, store, options.is_full, &mut warnings).await?;
     manifest.has_tls = options.has_tls;
-    let time = manifest::id_at((previous::now() - lead).max(manifest.written_ms));
     let mut backup = Backup {
         client,
         store,
-        folder: format!("data/{time}-{:016x}", ringwood_net::clock::random_u64()),
         manifest,
-        object: Vec::new(),
-        object_count: 0,
-        progress_due: 1,
+        progress_due: OBJECT_SIZE as u64 / 2,
         uploads: VecDeque::new(),
         copied_size: 0,
         lead,
         warnings,
     };
+    backup.announce(parent).await?;
     let mut cause = "the cluster's logs kept changing during the backup".to_owned();
     let mut pause = None;
     for _ in 0..ATTEMPT_COUNT_MAX {
@@ -171,7 +166,7 @@ impl Backup<'_> {
     /// Whether every log that still exists was copied, with the kept log that it has now.
     fn is_complete(&self, copied: &Catalog, latest: &Catalog, excluded: &Excluded) -> bool {
         let logs = copied.topology().logs.range(GroupId(1)..);
-        let mut logs = logs.filter(|(_, log)| !log.is_kept() && !excluded.has(&log.name));
+        let mut logs = logs.filter(|(_, log)| excluded.admits(log));
         logs.all(|(group, log)| {
             let is_copied = self.manifest.logs.contains_key(group);
             let now = latest.topology().logs.get(group);
@@ -187,7 +182,7 @@ impl Backup<'_> {
     ) -> Result<Created, Failure> {
         let logs = catalog.topology().logs.range(GroupId(1)..);
         for (group, log) in logs.filter(|(_, log)| !log.is_kept()) {
-            if excluded.has(&log.name) {
+            if !excluded.admits(log) {
                 self.manifest.left_out.push(log.name.clone());
             } else if let Some(previous) = &previous {
                 self.check_gap(*group, log, previous).await;
@@ -274,23 +269,22 @@ impl Backup<'_> {
         let open = part.open.iter();
         copy.open = Vec::from_iter(open.map(|it| (it.producer, it.epoch, it.first_offset)));
         (copy.start, copy.fence, copy.committed) = (part.start, part.fence, part.committed);
-        let (group, mut from) = (part.group, copy.end);
+        copy.links.retain(|it| it.end > part.start);
+        let (group, mut from, mut writer) =
+            (part.group, copy.end, Writer::after(copy.links.clone()));
         while from < part.end {
-            let request = ReadRequest::new(from, FETCH_SIZE);
-            let page = self.client.read_stored(group, request).await;
-            let page = page.map_err(Stop::Fetch)?;
-            let blocks = page.blocks().map_err(Stop::Fetch)?;
-            if blocks.is_empty() {
-                return Err(Stop::Fetch(FetchError::Rewound { offset: from }));
-            }
-            for block in blocks {
-                if from < part.end {
-                    self.make_room(&block).await.map_err(Stop::Store)?;
-                    self.push_fragments(&block).await.map_err(Stop::Fetch)?;
-                    self.push(&block);
-                    from = block.header().next_offset().0;
-                }
-            }
+            let mut object = Builder::new(from, OBJECT_SIZE);
+            let filled = (self.client).fill_object(group, &mut object, part.end, Isolation::None);
+            filled.await.map_err(Stop::Fetch)?;
+            let (run, time) = (self.manifest.run, self.now() / 1000);
+            let copy = self.manifest.logs.entry(group).or_default();
+            (from, copy.last_sum) = (object.end(), object.last_sum);
+            let (bytes, head) = writer.finish(object, run, random_u64(), time);
+            (copy.end, copy.head) = (from, Some(head));
+            copy.links.push(head.last);
+            self.copied_size += u64::from(head.last.size);
+            let upload = self.upload(object_path(group, &head.last), bytes);
+            upload.await.map_err(Stop::Store)?;
         }
         Ok(())
     }
@@ -320,88 +314,68 @@ impl Backup<'_> {
         Ok(false)
     }
 
-    /// Closes the object unless the block fits. Fragments are in the object of their stub.
-    async fn make_room(&mut self, block: &Block<'_>) -> Result<(), Failure> {
-        let size = block.bytes().len() + Fragments::of(block).map_or(0, |it| it.body_size());
-        if !self.object.is_empty() && self.object.len() + size > OBJECT_SIZE {
-            self.upload(UPLOAD_COUNT_MAX).await?;
-            if self.object_count >= self.progress_due {
-                self.progress_due += self.object_count.min(PROGRESS_DISTANCE_MAX);
-                self.save().await?;
-                self.manifest.make_child();
-            }
+    /// Starts an upload, and saves the progress if that is due.
+    async fn upload(&mut self, name: String, bytes: Vec<u8>) -> Result<(), Failure> {
+        let (store, size) = (self.store.clone(), bytes.len());
+        (self.uploads).push_back((
+            size,
+            tokio::spawn(async move { store.put(&name, bytes).await }),
+        ));
+        if self.copied_size >= self.progress_due
+            || self.now() > self.manifest.written_ms + PROGRESS_PAUSE_MAX_MS
+        {
+            self.progress_due = self.copied_size + self.copied_size.min(PROGRESS_DISTANCE_MAX);
+            return self.save().await;
         }
-        Ok(())
+        self.await_uploads(UPLOAD_COUNT_MAX).await
     }
 
-    /// Adds all fragments of a stub, or none.
-    async fn push_fragments(&mut self, stub: &Block<'_>) -> Result<(), FetchError> {
-        let Some(mut fragments) = Fragments::of(stub) else {
-            return Ok(());
-        };
-        let replies =
-            (self.client).read_fragments(stub.header().group, &fragments, ReadMode::Committed);
-        let replies: Vec<_> = replies.try_collect().await?;
-        let blocks: Result<Vec<_>, _> = replies.iter().map(|it| fragments.check(it)).collect();
-        for block in blocks.map_err(FetchError::BadBlocks)? {
-            self.push(&block);
-        }
-        Ok(())
-    }
-
-    fn push(&mut self, block: &Block<'_>) {
-        let (header, bytes) = (block.header(), block.bytes());
-        let (object, position) = (self.object_name(), self.object.len() as u64);
-        let copy = self.manifest.logs.entry(header.group).or_default();
-        let is_adjacent = |it: &Piece| it.object == object && it.position + it.size == position;
-        if !copy.pieces.last().is_some_and(is_adjacent) {
-            copy.pieces.push(Piece {
-                object,
-                position,
-                size: 0,
-                sum: 0,
-                first: header.first_offset.0,
-                end: 0,
-            });
-        }
-        let piece = copy.pieces.last_mut().expect("just added");
-        let mut sum = Sum::resumed(piece.sum);
-        sum.update(&header.sum.to_le_bytes());
-        (piece.size, piece.sum) = (piece.size + bytes.len() as u64, sum.value());
-        (copy.end, copy.last_sum) = (header.next_offset().0, header.sum);
-        piece.end = copy.end;
-        self.object
-            .reserve_exact(OBJECT_SIZE.saturating_sub(self.object.len()));
-        self.object.extend_from_slice(bytes);
-        self.copied_size += bytes.len() as u64;
-    }
-
-    fn object_name(&self) -> String {
-        format!("{}/{}", self.folder, self.object_count)
-    }
-
-    /// Starts to upload the open object, and waits until at most `pending_max` uploads are unfinished.
-    async fn upload(&mut self, pending_max: usize) -> Result<(), Failure> {
-        if !self.object.is_empty() {
-            let (store, name) = (self.store.clone(), self.object_name());
-            let bytes = std::mem::take(&mut self.object);
-            let upload = tokio::spawn(async move { store.put(&name, bytes).await });
-            self.uploads.push_back(upload);
-            self.object_count += 1;
-        }
-        while self.uploads.len() > pending_max {
-            let upload = self.uploads.pop_front().expect("there is one");
+    async fn await_uploads(&mut self, count_max: usize) -> Result<(), Failure> {
+        while self.uploads.len() > count_max
+            || self.uploads.iter().map(|it| it.0).sum::<usize>() > UPLOADS_SIZE_MAX
+        {
+            let (_, upload) = self.uploads.pop_front().expect("there is one");
             upload.await.expect("a panic aborts the process")?;
+        }
+        Ok(())
+    }
+
+    /// Writes the first manifest, which keeps [`prune`](super::prune) from deleting what this run needs.
+    async fn announce(&mut self, parent: Option<String>) -> Result<(), Failure> {
+        self.write_manifest(true).await?;
+        if let Some(parent) = parent
+            && !manifest::names(self.store).await?.contains(&parent)
+        {
+            // Its objects may be gone too.
+            self.manifest.logs.clear();
         }
         Ok(())
     }
 
     /// Writes the manifest, once all objects that it names are durable.
     async fn save(&mut self) -> Result<(), Failure> {
-        self.upload(0).await?;
+        self.await_uploads(0).await?;
+        let names = manifest::names(self.store).await?;
+        if !names
+            .iter()
+            .any(|it| manifest::time_of(it) == Some(self.manifest.run))
+        {
+            let cause =
+                "this run has made no progress for a day, and 'backup prune' has deleted it";
+            return Err(Failure::new(Exit::Refused, cause).fix("try again"));
+        }
+        self.write_manifest(false).await
+    }
+
+    async fn write_manifest(&mut self, is_first: bool) -> Result<(), Failure> {
         loop {
             // Another run may have taken the name.
             self.manifest.written_ms = self.now().max(self.manifest.written_ms + 1);
+            if is_first {
+                // Without a difference, two runs would each take the other's announcement for their own.
+                (self.manifest.run, self.manifest.nonce) =
+                    (self.manifest.written_ms, random_u64() as u32);
+            }
             let path = Manifest::path(&self.manifest.name());
             if self.store.put_new(&path, self.manifest.encode()).await? {
                 return Ok(());

@@ -22,7 +22,7 @@ use super::transactions::{Coordinator, Window};
 use crate::cli::exit::Failure;
 use crate::remote::connect;
 
-pub(super) const FETCH_SIZE: u32 = 1 << 20;
+const FETCH_SIZE: u32 = 1 << 20;
 /// Logs that are asked at once.
 const PARALLEL_COUNT_MAX: usize = 256;
 
@@ -70,7 +70,7 @@ struct Early {
 pub(super) async fn cut_all(client: &Client, excluded: &Excluded) -> Result<Option<Cuts>, Failure> {
     let select = |catalog: &Catalog| {
         let logs = catalog.topology().logs.range(GroupId(1)..);
-        let logs = logs.filter(|(_, log)| !log.is_kept() && !excluded.has(&log.name));
+        let logs = logs.filter(|(_, log)| excluded.admits(log));
         let logs = Logs::from_iter(logs.map(|(group, log)| (*group, Arc::clone(log))));
         let groups = logs.iter().find(|(_, log)| log.name == KAFKA_GROUPS_LOG);
         (groups.map(|(group, _)| *group), logs)

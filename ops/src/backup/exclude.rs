@@ -1,5 +1,6 @@
-//! The logs that a backup leaves out.
+//! The logs that a backup or a restore leaves out.
 
+use ringwood_core::topology::Log;
 use ringwood_kafka::topic::{log_name, partition_of};
 use ringwood_net::client::{Client, FetchError};
 
@@ -12,18 +13,24 @@ pub(crate) struct Excluded(Vec<String>);
 
 impl Excluded {
     /// A name that matches nothing is no error, so that a job outlasts the deletion of its log.
-    pub(crate) fn new(client: &Client, names: Vec<String>) -> Result<Self, Failure> {
+    pub(crate) fn new(names: Vec<String>, exists: impl Fn(&str) -> bool) -> Result<Self, Failure> {
         for name in &names {
-            if let Some(topic) = topic_of(client, name) {
+            if let Some(topic) = topic_of(name, &exists) {
                 let cause =
                     format!("{name} is a partition, and a topic cannot be restored in part");
-                return Err(Failure::new(Exit::Usage, cause).fix(format!("use --exclude {topic}")));
+                return Err(Failure::new(Exit::Usage, cause)
+                    .fix(format!("name its topic, as in --exclude {topic}")));
             }
         }
         Ok(Self(names))
     }
 
-    pub(super) fn has(&self, log: &str) -> bool {
+    /// Whether a backup copies this log. Kept logs go with their main logs.
+    pub(super) fn admits(&self, log: &Log) -> bool {
+        !log.is_kept() && log.restoring.is_none() && !self.has(&log.name)
+    }
+
+    pub(crate) fn has(&self, log: &str) -> bool {
         self.0.iter().any(|name| is_named(log, name))
     }
 
@@ -38,10 +45,11 @@ fn is_named(log: &str, name: &str) -> bool {
 }
 
 /// The topic, if this log is one of several partitions.
-fn topic_of<'a>(client: &Client, log: &'a str) -> Option<&'a str> {
+pub(super) fn topic_of(log: &str, exists: impl Fn(&str) -> bool) -> Option<&str> {
     let (topic, index) = partition_of(log)?;
-    let mut partitions = (0..=index.max(1)).map(|it| client.log_id(&log_name(topic, it)));
-    partitions.all(|it| it.is_some()).then_some(topic)
+    (0..=index.max(1))
+        .all(|it| exists(&log_name(topic, it)))
+        .then_some(topic)
 }
 
 /// If the log alone is at fault, the fix tells how to leave it out.
@@ -52,10 +60,12 @@ pub(super) async fn read_failure(client: &Client, log: &str, error: FetchError) 
     );
     let failure = match is_down && connect::is_any_reachable(client).await {
         true => Failure::new(Exit::NoLeader, format!("{log} has no leader that answers")),
-        false if error == FetchError::Damaged => connect::fetch_failure(log, 0, error),
+        false if matches!(error, FetchError::Damaged | FetchError::Unavailable) => {
+            connect::fetch_failure(log, 0, error)
+        }
         false => return connect::fetch_failure(log, 0, error),
     };
-    let name = topic_of(client, log).unwrap_or(log);
+    let name = topic_of(log, |it| client.log_id(it).is_some()).unwrap_or(log);
     failure.fix(format!(
         "see 'ringwood status', or back up the other logs with --exclude {name}"
     ))

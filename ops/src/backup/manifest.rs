@@ -1,8 +1,11 @@
-//! A backup's manifest. It names the backup before it, and lists only the blocks that this one adds.
+//! A backup's manifest. It has the newest objects of each log, which link the earlier ones.
+//!
+//! One of format 1 instead names the backup before it, and lists the pieces that it adds.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
+use ringwood_core::archive::{Head, Link};
 use ringwood_core::catalog::Catalog;
 use ringwood_core::frame::sum::crc32c;
 use ringwood_core::id::GroupId;
@@ -13,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
 
-pub(super) const FORMAT: u32 = 1;
-const FOLDER: &str = "manifests";
+pub(super) const FORMAT: u32 = 2;
+pub(super) const FOLDER: &str = "manifests";
 /// Ends the name of a manifest that only records the progress of a backup.
 const PARTIAL: &str = ".partial";
 
@@ -23,10 +26,15 @@ pub(crate) struct Manifest {
     pub(super) format: u32,
     pub(crate) cluster: String,
     pub(crate) cluster_id: String,
-    /// The name of the manifest that it continues.
+    /// In format 1, the name of the manifest that it continues.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) parent: Option<String>,
-    /// The name of its oldest ancestor.
-    pub(super) root: Option<String>,
+    /// The time of the first manifest of the run that wrote it. The run's objects have it as their origin.
+    #[serde(default)]
+    pub(super) run: u64,
+    /// Random, for each run.
+    #[serde(default)]
+    pub(super) nonce: u32,
     /// When it was written, in milliseconds since 1970. It is above that of all earlier manifests.
     pub(crate) written_ms: u64,
     /// The ends of the logs were read between these times.
@@ -42,7 +50,7 @@ pub(crate) struct Manifest {
     pub(crate) has_tls: bool,
 }
 
-/// What a backup and its ancestors hold of one log.
+/// What a backup holds of one log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LogCopy {
     pub(crate) start: u64,
@@ -55,11 +63,20 @@ pub(crate) struct LogCopy {
     /// The producers in `open` whose transaction has committed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) committed: Vec<u64>,
-    /// In order. The first may begin below `start`, and the last ends at `end`.
-    pub(crate) pieces: Vec<Piece>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) head: Option<Head>,
+    /// The objects up to the head, once an `Inventory` has found them.
+    #[serde(skip)]
+    pub(super) links: Vec<Link>,
+    /// In format 1, in order. The first may begin below `start`, and the last ends at `end`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) pieces: Vec<Piece>,
+    /// Why its links or pieces cannot be found.
+    #[serde(skip)]
+    pub(crate) damage: Option<String>,
 }
 
-/// Consecutive blocks of one log in a data object.
+/// Consecutive blocks of one log in a data object of format 1.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Piece {
     pub(super) object: String,
@@ -86,9 +103,10 @@ impl LogCopy {
         self.open.iter().map(transaction).collect()
     }
 
-    /// The offset at which its pieces begin.
+    /// The offset at which its blocks begin.
     pub(crate) fn first(&self) -> u64 {
-        self.pieces.first().map_or(self.end, |it| it.first)
+        let of_links = self.links.first().map_or(self.end, |it| it.first);
+        self.pieces.first().map_or(of_links, |it| it.first)
     }
 
     /// Whether it needs no pieces of earlier backups.
@@ -97,8 +115,26 @@ impl LogCopy {
     }
 
     pub(crate) fn size(&self) -> u64 {
-        self.pieces.iter().map(|it| it.size).sum()
+        let of_links = self.links.iter().map(|it| u64::from(it.size));
+        self.pieces.iter().map(|it| it.size).chain(of_links).sum()
     }
+
+    /// The names of the objects that it needs, each with its least size.
+    pub(crate) fn objects(&self, group: GroupId) -> impl Iterator<Item = (String, u64)> {
+        let pieces = self
+            .pieces
+            .iter()
+            .map(|it| (it.object.clone(), it.position + it.size));
+        pieces.chain(
+            self.links
+                .iter()
+                .map(move |it| (object_path(group, it), it.stored_size())),
+        )
+    }
+}
+
+pub(super) fn object_path(group: GroupId, link: &Link) -> String {
+    format!("logs/{}/{}", group.0, link.name())
 }
 
 /// A time in a form that sorts, and is valid in file names: `20300131T120000.000Z`.
@@ -111,7 +147,7 @@ pub(crate) fn show_time(millis: u64) -> String {
 }
 
 /// The inverse of [`id_at`], for the name of a manifest.
-pub(super) fn time_of(name: &str) -> Option<u64> {
+pub(crate) fn time_of(name: &str) -> Option<u64> {
     let mut text = name.strip_suffix(PARTIAL).unwrap_or(name).to_owned();
     if text.len() != 20 || !text.is_ascii() {
         return None;
@@ -129,6 +165,7 @@ pub(super) fn time_of(name: &str) -> Option<u64> {
 pub(crate) async fn names(store: &Store) -> Result<Vec<String>, Failure> {
     let mut names = store.list(FOLDER).await?;
     names.retain(|name| time_of(name).is_some());
+    names.sort_unstable();
     Ok(names)
 }
 
@@ -143,12 +180,9 @@ impl Manifest {
         id_at(self.written_ms) + self.catalog.as_ref().map_or(PARTIAL, |_| "")
     }
 
-    /// Turns a manifest that has been written into the start of the next one.
-    pub(super) fn make_child(&mut self) {
-        self.parent = Some(self.name());
-        self.root = self.root.take().or(self.parent.clone());
-        (self.format, self.catalog) = (FORMAT, None);
-        self.logs.values_mut().for_each(|it| it.pieces.clear());
+    /// Whether it only tells `prune` that a run has begun, and which objects that run builds on.
+    pub(super) fn is_announcement(&self) -> bool {
+        self.run == self.written_ms
     }
 
     pub(super) fn path(name: &str) -> String {

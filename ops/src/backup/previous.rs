@@ -1,13 +1,11 @@
 //! Checks what a location already holds, before a run builds on it.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ringwood_core::id::GroupId;
 use ringwood_net::client::Client;
 
-use super::manifest::{self, FORMAT, LogCopy, Manifest, show_time};
-use super::read::add_earlier_pieces;
+use super::inventory::{Inventory, Sizes};
+use super::manifest::{self, FORMAT, Manifest, show_time};
 use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::time;
@@ -18,8 +16,10 @@ const SKEW_MAX_MS: u64 = 60_000;
 
 /// Where a run starts.
 pub(super) struct Previous {
-    /// It has no pieces, and continues the logs whose earlier copy is whole.
+    /// It continues the logs whose earlier copy is whole.
     pub(super) manifest: Manifest,
+    /// The name of the manifest that has those copies.
+    pub(super) parent: Option<String>,
     /// The latest complete backup.
     pub(super) complete: Option<Manifest>,
     /// How far this host's clock is ahead of the cluster's, in milliseconds.
@@ -37,7 +37,8 @@ pub(super) async fn check(
     warnings: &mut Vec<String>,
 ) -> Result<Previous, Failure> {
     let catalog = client.catalog().await.map_err(connect::catalog_failure)?;
-    let (cluster, names) = (client.cluster(), manifest::names(store).await?);
+    let (cluster, inventory) = (client.cluster(), Inventory::list(store).await?);
+    let names = &inventory.names;
     let mut manifest = Manifest {
         format: FORMAT,
         cluster: cluster.name,
@@ -50,6 +51,8 @@ pub(super) async fn check(
         let is_parent = !is_full && parent.is_none();
         let earlier = match Manifest::load(store, name).await {
             Err(failure) if !is_parent && failure.exit() == Exit::Unhealthy => continue,
+            // It has been pruned meanwhile.
+            Err(_) if !manifest::names(store).await?.contains(name) => continue,
             earlier => earlier?,
         };
         // Otherwise a restored or an empty cluster could become the latest backup of the original.
@@ -65,7 +68,8 @@ pub(super) async fn check(
                 "restore them if this cluster replaces that one; otherwise use a new location";
             return Err(Failure::new(Exit::Refused, cause).fix(fix));
         }
-        if is_parent {
+        // The objects of an announcement may have been pruned before it was written.
+        if is_parent && !earlier.is_announcement() {
             parent = Some(earlier.clone());
         }
         if earlier.catalog.is_some() {
@@ -73,11 +77,22 @@ pub(super) async fn check(
             break;
         }
     }
-    if let Some(mut parent) = parent {
-        warnings.extend(drop_broken_logs(store, &names, &mut parent).await?);
-        (parent.cluster, parent.left_out) = (manifest.cluster, Vec::new());
-        parent.make_child();
-        manifest = parent;
+    // Pieces of format 1 cannot be linked.
+    let mut parent = parent.filter(|it| it.format == FORMAT);
+    if let Some(parent) = &mut parent {
+        inventory.resolve(parent).await?;
+        let (sizes, mut cause) = (Sizes::list(store).await?, None);
+        for (group, copy) in std::mem::take(&mut parent.logs) {
+            match sizes.damage(store, group, &copy) {
+                None => drop(manifest.logs.insert(group, copy)),
+                damage => cause = damage,
+            }
+        }
+        warnings.extend(cause.map(|cause| {
+            format!(
+                "{cause}, so earlier backups cannot be restored; this one does not depend on it"
+            )
+        }));
     }
     let node = client
         .overview()
@@ -88,37 +103,10 @@ pub(super) async fn check(
     let lead = check_clock(now(), node, manifest.written_ms, warnings);
     Ok(Previous {
         manifest,
+        parent: parent.map(|it| it.name()),
         complete,
         lead,
     })
-}
-
-/// Removes the logs that could not be restored from `parent`, so that they are copied again. Returns why.
-async fn drop_broken_logs(
-    store: &Store,
-    names: &[String],
-    parent: &mut Manifest,
-) -> Result<Option<String>, Failure> {
-    let mut cause = match add_earlier_pieces(store, names, parent).await {
-        Ok(()) => None,
-        Err(failure) if failure.exit() == Exit::Unhealthy => Some(failure.cause().to_owned()),
-        Err(failure) => return Err(failure),
-    };
-    let sizes = store.sizes("data").await?;
-    let is_sound = |_: &GroupId, copy: &mut LogCopy| {
-        let lost = copy.pieces.iter().find(|it| {
-            it.end > copy.start && sizes.get(&it.object) < Some(&(it.position + it.size))
-        });
-        if let Some(piece) = lost {
-            let failure = store.damaged(&piece.object, "is missing or truncated");
-            cause = Some(failure.cause().to_owned());
-        }
-        lost.is_none() && copy.is_whole()
-    };
-    BTreeMap::retain(&mut parent.logs, is_sound);
-    Ok(cause.map(|cause| {
-        format!("{cause}, so earlier backups cannot be restored; this one does not depend on it")
-    }))
 }
 
 /// Returns how far `host` is ahead of `node`, if that matters. Of two clocks that disagree, the earlier dates

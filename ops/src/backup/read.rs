@@ -1,22 +1,28 @@
-//! Finds a backup's pieces in its ancestors, and reads and validates them.
+//! Reads and validates the records of a backup.
 
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::future::Either;
 use futures_util::{Stream, StreamExt, stream};
+use ringwood_core::archive::Link;
 use ringwood_core::catalog::Catalog;
 use ringwood_core::client::Fetched;
-use ringwood_core::frame::sum::Sum;
+use ringwood_core::frame::sum::{Sum, crc32c};
 use ringwood_core::id::{GroupId, Offset};
-use ringwood_core::log::block::Block;
+use ringwood_core::log::block::{self, Block};
+use ringwood_core::topology::main_name;
 
-use super::manifest::{self, LogCopy, Manifest, Piece};
+use super::exclude::topic_of;
+use super::inventory::Inventory;
+use super::manifest::{self, Manifest, Piece, object_path};
 use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
 
-/// Pieces that are read ahead. Each has up to 8 MiB, or one large append.
+/// Objects that are read ahead. Each has up to 8 MiB, or one large append.
 const READ_COUNT_MAX: usize = 3;
-/// Manifests that are read ahead.
-const MANIFEST_COUNT_MAX: usize = 8;
 
-/// A complete backup. Its manifest's logs have all their pieces.
+/// A complete backup. Its manifest's logs are resolved.
 pub(crate) struct Backup {
     store: Store,
     pub(crate) manifest: Manifest,
@@ -24,51 +30,19 @@ pub(crate) struct Backup {
     pub(crate) catalog: Catalog,
 }
 
-/// A piece that has been read and not validated.
-pub(crate) struct Unchecked<'a> {
-    store: &'a Store,
-    group: GroupId,
-    piece: &'a Piece,
-    fetched: Fetched,
-}
-
-/// Adds the pieces of the manifest's ancestors, until all its logs are whole. `names` are all manifests.
-pub(super) async fn add_earlier_pieces(
-    store: &Store,
-    names: &[String],
-    manifest: &mut Manifest,
-) -> Result<(), Failure> {
-    let (mut child, mut parent) = (manifest.name(), manifest.parent.clone());
-    let earlier = names[..names.partition_point(|it| *it < child)].iter();
-    let load = |name| async move { (name, Manifest::load(store, name).await) };
-    let earlier = stream::iter(earlier.rev().map(String::as_str)).map(load);
-    let mut earlier = earlier.buffered(MANIFEST_COUNT_MAX);
-    while !manifest.logs.values().all(LogCopy::is_whole) {
-        let Some(wanted) = &parent else {
-            return Err(store.damaged(&Manifest::path(&child), "lacks records"));
-        };
-        let loaded = match earlier.next().await {
-            Some((name, _)) if name > wanted.as_str() => continue,
-            Some((name, loaded)) if name == wanted => loaded?,
-            _ => return Err(store.damaged(&Manifest::path(wanted), "is missing")),
-        };
-        (child, parent) = (loaded.name(), loaded.parent);
-        for (group, earlier) in loaded.logs {
-            let copy = manifest.logs.get_mut(&group);
-            if let Some(copy) = copy.filter(|it| !it.is_whole() && it.first() == earlier.end) {
-                copy.pieces.splice(..0, earlier.pieces);
-            }
-        }
-    }
-    Ok(())
+/// The blocks of what [`Backup::read`] has returned.
+pub(crate) fn blocks(bytes: &[u8]) -> Vec<Block<'_>> {
+    block::blocks(bytes)
+        .map(|it| it.expect("they are validated"))
+        .collect()
 }
 
 impl Backup {
     /// Opens the latest backup whose id starts with `id`.
     pub(crate) async fn open(store: Store, id: Option<&str>) -> Result<Self, Failure> {
         let prefix = id.unwrap_or_default().replace(['-', ':'], "");
-        let names = manifest::names(&store).await?;
-        let ids = manifest::ids(&names);
+        let inventory = Inventory::list(&store).await?;
+        let ids = manifest::ids(&inventory.names);
         let Some(name) = ids.iter().rfind(|it| it.starts_with(prefix.trim())) else {
             return Err(match id.filter(|_| !ids.is_empty()) {
                 Some(id) => Failure::new(Exit::Refused, format!("{store} has no backup {id}"))
@@ -77,11 +51,7 @@ impl Backup {
                     .fix("give the location that 'ringwood backup create' was given"),
             });
         };
-        let mut manifest = Manifest::load(&store, name).await?;
-        add_earlier_pieces(&store, &names, &mut manifest).await?;
-        for copy in manifest.logs.values_mut() {
-            copy.pieces.retain(|it| it.end > copy.start);
-        }
+        let manifest = inventory.load(name).await?;
         let mut catalog = manifest.catalog.clone().expect("the name is not partial");
         catalog.retain_logs(|group| manifest.logs.contains_key(&group));
         Ok(Self {
@@ -91,52 +61,101 @@ impl Backup {
         })
     }
 
-    /// The pieces of these logs, in order.
-    pub(crate) fn pieces<'a>(
-        &'a self,
-        groups: impl Iterator<Item = GroupId>,
-    ) -> impl Stream<Item = Result<Unchecked<'a>, Failure>> {
-        let pieces = groups.flat_map(|group| {
-            let pieces = self.manifest.logs[&group].pieces.iter();
-            pieces.map(move |piece| (group, piece))
-        });
-        let read = move |(group, piece): (GroupId, &'a Piece)| async move {
-            let range = piece.position..piece.position + piece.size;
-            let fetched = Fetched {
-                blocks: self.store.get_range(&piece.object, range).await?,
-                first_offset: Offset(piece.first),
-                end_offset: Offset(piece.end),
-            };
-            Ok(Unchecked {
-                store: &self.store,
-                group,
-                piece,
-                fetched,
-            })
-        };
-        stream::iter(pieces).map(read).buffered(READ_COUNT_MAX)
+    /// The name of a log, or of a kept log's main log.
+    fn name_of(&self, group: GroupId) -> &str {
+        let name = &self.catalog.topology().logs[&group].name;
+        main_name(name).unwrap_or(name)
     }
-}
 
-impl Unchecked<'_> {
-    /// The blocks, if they are intact and are those that the manifest lists.
-    pub(crate) fn check(&self, log: &str) -> Result<Vec<Block<'_>>, Failure> {
-        let (piece, mut sum) = (self.piece, Sum::new());
-        let blocks = self.fetched.checked(self.group, Offset(piece.first));
-        let blocks = blocks.unwrap_or_default();
+    pub(crate) fn has_log(&self, name: &str) -> bool {
+        self.catalog
+            .topology()
+            .logs
+            .values()
+            .any(|it| it.name == name)
+    }
+
+    /// Identifies a log of this backup while it is being restored. It is not 0.
+    pub(crate) fn source(&self, first: GroupId) -> u64 {
+        let log = crc32c(format!("{}/{first}", self.manifest.cluster_id).as_bytes());
+        self.manifest.written_ms << 32 | u64::from(log | 1)
+    }
+
+    /// Fails if not all of the log's objects are known.
+    pub(crate) fn check(&self, group: GroupId) -> Result<(), Failure> {
+        let damage = self.manifest.logs[&group].damage.as_ref();
+        damage.map_or(Ok(()), |it| {
+            Err(self.damaged(group, &format!("{it}: it led to records")))
+        })
+    }
+
+    /// The validated blocks of these logs, in order: one item for each of their objects that ends above `from`.
+    pub(crate) fn read(
+        &self,
+        groups: impl Iterator<Item = GroupId>,
+        from: u64,
+    ) -> impl Stream<Item = Result<Bytes, Failure>> {
+        let reads = groups.flat_map(move |group| {
+            let copy = &self.manifest.logs[&group];
+            let pieces = copy.pieces.iter().filter(move |it| it.end > from);
+            let links = copy.links.iter().filter(move |it| it.end > from);
+            let pieces = pieces.map(move |it| Either::Left(self.read_piece(group, it)));
+            pieces.chain(links.map(move |it| Either::Right(self.read_object(group, it))))
+        });
+        stream::iter(reads).buffered(READ_COUNT_MAX)
+    }
+
+    async fn read_object(&self, group: GroupId, link: &Link) -> Result<Bytes, Failure> {
+        let name = object_path(group, link);
+        let bytes = self.store.get_range(&name, 0..link.stored_size()).await?;
+        let is_whole = bytes.len() as u64 == link.stored_size();
+        (link.blocks_of(&bytes))
+            .ok_or_else(|| self.lost(group, &name, is_whole, link.first..link.end))
+    }
+
+    async fn read_piece(&self, group: GroupId, piece: &Piece) -> Result<Bytes, Failure> {
+        let range = piece.position..piece.position + piece.size;
+        let fetched = Fetched {
+            blocks: self.store.get_range(&piece.object, range).await?,
+            first_offset: Offset(piece.first),
+            end_offset: Offset(piece.end),
+        };
+        let (blocks, mut sum) = (
+            fetched
+                .checked(group, Offset(piece.first))
+                .unwrap_or_default(),
+            Sum::new(),
+        );
         for block in &blocks {
             sum.update(&block.header().sum.to_le_bytes());
         }
         let end = blocks.last().map(|it| it.header().next_offset().0);
         if (end, sum.value()) == (Some(piece.end), piece.sum) {
-            return Ok(blocks);
+            return Ok(fetched.blocks);
         }
-        let (first, last) = (piece.first, piece.end - 1);
-        let state = match self.fetched.blocks.len() as u64 == piece.size {
-            true => "corrupt",
-            false => "missing or truncated",
+        let is_whole = fetched.blocks.len() as u64 == piece.size;
+        Err(self.lost(group, &piece.object, is_whole, piece.first..piece.end))
+    }
+
+    fn lost(&self, group: GroupId, object: &str, is_whole: bool, offsets: Range<u64>) -> Failure {
+        let state = if is_whole {
+            "corrupt"
+        } else {
+            "missing or truncated"
         };
-        let what = format!("is {state}: it held offsets {first} to {last} of {log}");
-        Err(self.store.damaged(&piece.object, &what))
+        let what = format!(
+            "is {state}: it held offsets {} to {}",
+            offsets.start,
+            offsets.end - 1
+        );
+        self.damaged(group, self.store.damaged(object, &what).cause())
+    }
+
+    fn damaged(&self, group: GroupId, what: &str) -> Failure {
+        let log = self.name_of(group);
+        let name = topic_of(log, |it| self.has_log(it)).unwrap_or(log);
+        Failure::new(Exit::Unhealthy, format!("{what} of {log}")).fix(format!(
+            "choose an earlier backup with --id, restore the other logs with --exclude {name}, or take a new one: 'ringwood backup create --full'"
+        ))
     }
 }

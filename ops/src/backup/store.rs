@@ -1,9 +1,12 @@
-//! The objects of a backup location: a directory, or a prefix in an S3 bucket.
+//! The objects of a backup location or an archive: a directory, or a prefix in an S3 bucket.
+
+mod files;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +28,8 @@ pub(crate) struct Store {
     objects: Arc<dyn ObjectStore>,
     /// `None` for a directory.
     retry: Option<Arc<Retry>>,
+    /// `None` for S3.
+    root: Option<PathBuf>,
 }
 
 impl fmt::Display for Store {
@@ -40,21 +45,25 @@ impl Store {
         creates: bool,
         timeout: Duration,
     ) -> Result<Self, Failure> {
-        let (objects, retry) = match location.split_once("://") {
+        let (objects, retry, root) = match location.split_once("://") {
             Some((scheme, path)) if scheme.eq_ignore_ascii_case("s3") => {
                 let retry = Retry::new(timeout);
-                (s3::open(path, &retry).await?, Some(Arc::new(retry)))
+                (s3::open(path, &retry).await?, Some(Arc::new(retry)), None)
             }
             // What an earlier release has written there can still be read.
             _ if !creates && std::path::Path::new(location).is_dir() => {
-                (open_directory(location, false)?, None)
+                (open_directory(location, false)?, None, Some(location))
             }
-            _ => (open_directory(directory(location)?, creates)?, None),
+            _ => {
+                let path = directory(location)?;
+                (open_directory(path, creates)?, None, Some(path))
+            }
         };
         Ok(Self {
             location: location.to_owned(),
             objects,
             retry,
+            root: root.map(PathBuf::from),
         })
     }
 
@@ -130,19 +139,29 @@ impl Store {
         result.map_err(|it| self.failure("read from", &it))
     }
 
-    /// The sorted names in a folder.
+    /// The names of a folder's objects and folders.
     pub(super) async fn list(&self, folder: &str) -> Result<Vec<String>, Failure> {
+        if let Some(names) = self.in_directory("list", files::list, folder).await {
+            return names;
+        }
+        // The listing of a log's objects can have many pages.
+        let size = if folder.contains("logs/") {
+            REPLY_SIZE
+        } else {
+            0
+        };
         let folder = Path::from(folder);
-        let listed = self.send(0, || self.objects.list_with_delimiter(Some(&folder)));
+        let listed = self.send(size, || self.objects.list_with_delimiter(Some(&folder)));
         let listed = listed.await.map_err(|it| self.failure("list", &it))?;
-        let names = (listed.objects.iter()).filter_map(|it| it.location.filename());
-        let mut names: Vec<String> = names.map(String::from).collect();
-        names.sort_unstable();
-        Ok(names)
+        let paths = (listed.objects.iter().map(|it| &it.location)).chain(&listed.common_prefixes);
+        Ok(paths.filter_map(Path::filename).map(String::from).collect())
     }
 
     /// The sizes of all objects below a folder, by their full names.
     pub(super) async fn sizes(&self, folder: &str) -> Result<BTreeMap<String, u64>, Failure> {
+        if let Some(sizes) = self.in_directory("list", files::sizes, folder).await {
+            return sizes;
+        }
         let folder = Path::from(folder);
         let list = || {
             let objects = self.objects.list(Some(&folder));
@@ -150,6 +169,33 @@ impl Store {
         };
         let listed = self.send(REPLY_SIZE, list).await;
         listed.map_err(|it| self.failure("list", &it))
+    }
+
+    /// Deletes an object or an empty folder, if it exists.
+    pub(super) async fn delete(&self, name: &str) -> Result<(), Failure> {
+        if let Some(result) = self.in_directory("delete from", files::delete, name).await {
+            return result;
+        }
+        let path = Path::from(name);
+        match self.send(0, || self.objects.delete(&path)).await {
+            Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.failure("delete from", &error)),
+        }
+    }
+
+    /// `None` for S3.
+    async fn in_directory<T: Send + 'static>(
+        &self,
+        verb: &str,
+        work: fn(&std::path::Path, &str) -> std::io::Result<T>,
+        name: &str,
+    ) -> Option<Result<T, Failure>> {
+        let (root, name) = (self.root.clone()?, name.to_owned());
+        let result = tokio::task::spawn_blocking(move || work(&root, &name)).await;
+        let result = result.map_err(std::io::Error::other).flatten();
+        Some(
+            result.map_err(|it| Failure::new(Exit::Refused, format!("cannot {verb} {self}: {it}"))),
+        )
     }
 
     pub(super) fn damaged(&self, name: &str, what: &str) -> Failure {
@@ -171,7 +217,7 @@ impl Store {
 
 /// The path of a local directory. What looks like a remote location is refused, so that the only backup
 /// does not land in a job's working directory.
-fn directory(location: &str) -> Result<&str, Failure> {
+pub(super) fn directory(location: &str) -> Result<&str, Failure> {
     if let Some(path) = (location.strip_prefix("file://")).filter(|it| it.starts_with(['/', '.'])) {
         return Ok(path);
     }

@@ -1,30 +1,31 @@
 //! `backup`: copies a running cluster, and makes a new cluster from the copy.
 
 mod last;
+mod manage;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use ringwood_core::catalog::Catalog;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwood_core::catalog::access::{Need, Principal};
 use ringwood_core::id::{GroupId, UnixSeconds};
-use ringwood_core::topology::main_name;
+use ringwood_core::topology::KAFKA_GROUPS_LOG;
 use ringwood_net::node::restore::{Restore, Source};
-use ringwood_net::{Layout, StartError, VoterAddress};
+use ringwood_net::{Client, Layout, StartError, VoterAddress};
 use serde_json::{Value, json};
 
 use super::admin::print;
 use super::init::{layout_failure, parse_shards, parse_voter};
 use crate::backup::create::{Options, create};
 use crate::backup::exclude::Excluded;
-use crate::backup::manifest::{self, Manifest, show_time};
-use crate::backup::read::Backup;
+use crate::backup::import;
+use crate::backup::manifest::{Manifest, show_time};
+use crate::backup::read::{Backup, blocks};
 use crate::backup::store::Store;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_name};
+use crate::cli::flags::{Global, parse_log_name, parse_name};
 use crate::cli::output::{self, Wide};
 use crate::cli::{refusal, signals};
 use crate::remote::connect;
@@ -32,7 +33,7 @@ use crate::remote::connect;
 /// A backup should outlast an election, a paused node, or a restart of the store.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
-/// Back up a running cluster, and restore it as a new one
+/// Back up a running cluster, and restore it or one of its logs
 ///
 /// A LOCATION is a directory or s3://BUCKET/PREFIX. For S3, set AWS_ACCESS_KEY_ID,
 /// AWS_SECRET_ACCESS_KEY and AWS_REGION, and for other providers AWS_ENDPOINT_URL. AWS_PROFILE,
@@ -45,6 +46,8 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 Examples:
   ringwood backup create /mnt/backups/orders
   ringwood backup verify s3://backups/orders
+  ringwood backup prune s3://backups/orders --keep 7
+  ringwood backup restore-log s3://backups/orders payments --as payments-old
   ringwood backup restore s3://backups/orders d1 --cluster drill --node n1 --voters n1=a:7401"
 )]
 pub(crate) struct Args {
@@ -65,17 +68,35 @@ enum Subcommand {
         #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
         exclude: Vec<String>,
     },
-    /// List the complete backups
+    /// List the backups
     List {
         /// A directory, or s3://BUCKET/PREFIX
         location: String,
+        /// Show the time, size and state of each, and unfinished ones [default: only on a terminal]
+        #[arg(long, short)]
+        long: bool,
     },
+    /// Delete old backups, and the objects that only they need
+    Prune(manage::PruneArgs),
     /// Read all of a backup, and check its checksums
     Verify(Choice),
     /// Create the data directory of one node of a new cluster
     ///
-    /// Run this in place of 'init' for each node, with the same --id, --cluster, --voters and --shards.
+    /// Run this in place of 'init' for each node, with the same --id and other options, except for --node.
     Restore(RestoreArgs),
+    /// Restore one log or topic into a running cluster, at its offsets
+    ///
+    /// Its clients wait until it is complete. If the command is interrupted, repeat it with the same --id.
+    RestoreLog {
+        #[command(flatten)]
+        backup: Choice,
+        /// The log or topic in the backup
+        #[arg(value_parser = parse_log_name)]
+        name: String,
+        /// Its name in the cluster, which must be free [default: the same]
+        #[arg(long = "as", value_name = "NAME", value_parser = parse_log_name)]
+        new_name: Option<String>,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -106,6 +127,12 @@ struct RestoreArgs {
     /// Threads per node [default: as in the backup]
     #[arg(long, value_name = "N", value_parser = parse_shards)]
     shards: Option<u16>,
+    /// Leave out these logs or topics, such as damaged ones
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
+    exclude: Vec<String>,
+    /// Leave the records of these logs or topics to 'backup restore-log', which can pass them on to an archive
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
+    defer: Vec<String>,
 }
 
 impl Choice {
@@ -119,6 +146,15 @@ fn timeout(global: &Global) -> Duration {
     global.timeout.unwrap_or(TIMEOUT_DEFAULT)
 }
 
+async fn connect(global: &Global) -> Result<Client, Failure> {
+    let timeout = Some(timeout(global));
+    connect::open(&Global {
+        timeout,
+        ..global.clone()
+    })
+    .await
+}
+
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     match args.subcommand {
@@ -127,14 +163,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             full,
             exclude,
         } => {
-            let client = connect::open(&Global {
-                timeout: Some(timeout(global)),
-                ..global.clone()
-            })
-            .await?;
+            let client = connect(global).await?;
             let options = Options {
                 is_full: full,
-                excluded: Excluded::new(&client, exclude)?,
+                excluded: Excluded::new(exclude, |it| client.log_id(it).is_some())?,
                 has_tls: global.tls.load()?.is_some(),
             };
             let store = Store::open(&location, true, timeout(global)).await?;
@@ -142,40 +174,35 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             last::record(&client, it.manifest.cut_ms.0).await;
             report(global, &it.manifest, it.copied_size, "copied", it.warnings)
         }
-        Subcommand::List { location } => {
+        Subcommand::List { location, long } => {
             let store = Store::open(&location, false, timeout(global)).await?;
-            list(&store, global).await
+            manage::list(&store, long, global).await
         }
+        Subcommand::Prune(args) => manage::prune(args, global).await,
+        Subcommand::RestoreLog {
+            backup,
+            name,
+            new_name,
+        } => restore_log(&backup, &name, new_name.as_ref().unwrap_or(&name), global).await,
         Subcommand::Verify(choice) => verify(&choice.open(global).await?, global).await,
         Subcommand::Restore(args) => restore(args, global).await,
     }
 }
 
-async fn list(store: &Store, global: &Global) -> Result<Exit, Failure> {
-    let names = manifest::names(store).await?;
-    let ids = manifest::ids(&names);
-    let text = String::from_iter(ids.iter().map(|id| format!("{id}\n")));
-    print(
-        global,
-        &json!({ "schema": "ringwood.backups/v1", "ids": ids }),
-        &text,
-    )
-}
-
-/// Reports every damaged piece, so that the operator knows which logs are affected.
+/// Reports every damaged object, so that the operator knows which logs are affected.
 async fn verify(backup: &Backup, global: &Global) -> Result<Exit, Failure> {
-    let logs = &backup.manifest.logs;
-    let (mut pieces, mut last_damage) = (pin!(backup.pieces(logs.keys().copied())), None);
-    for (group, copy) in logs {
-        let name = name_of(&backup.catalog, *group);
-        for _ in &copy.pieces {
-            let piece = pieces.next().await.expect("one for each piece")?;
-            if let Err(failure) = piece.check(name)
-                && let Some(earlier) = last_damage.replace(failure)
-            {
-                // The fix is printed once, with the last.
-                output::message(earlier.to_string().lines().next().unwrap_or_default());
+    let (logs, mut last_damage) = (&backup.manifest.logs, None);
+    let reads = backup.read(logs.keys().copied(), 0).map_ok(drop);
+    let mut results = pin!(stream::iter(logs.keys().map(|it| backup.check(*it))).chain(reads));
+    while let Some(result) = results.next().await {
+        match result {
+            Err(failure) if failure.exit() == Exit::Unhealthy => {
+                if let Some(earlier) = last_damage.replace(failure) {
+                    // The fix is printed once, with the last.
+                    output::message(earlier.to_string().lines().next().unwrap_or_default());
+                }
             }
+            result => result?,
         }
     }
     let size = logs.values().map(|it| it.size()).sum();
@@ -185,8 +212,60 @@ async fn verify(backup: &Backup, global: &Global) -> Result<Exit, Failure> {
     )
 }
 
+async fn restore_log(
+    choice: &Choice,
+    name: &str,
+    new_name: &str,
+    global: &Global,
+) -> Result<Exit, Failure> {
+    let (backup, mut warnings) = (choice.open(global).await?, Vec::new());
+    let targets = import::select(&backup, name, new_name)?;
+    let size = import::restore(&connect(global).await?, &backup, &targets, &mut warnings).await?;
+    warn(&warnings);
+    let id = backup.manifest.name();
+    let logs = targets.iter().map(
+        |it| json!({ "name": it.name, "end_offset": Wide(backup.manifest.logs[&it.group].end) }),
+    );
+    let document = json!({ "schema": "ringwood.restored_logs/v1", "id": id, "bytes": Wide(size), "logs": Vec::from_iter(logs), "warnings": warnings });
+    print(
+        global,
+        &document,
+        &format!(
+            "restored {new_name} from backup {id}: {} copied\n",
+            show(size)
+        ),
+    )
+}
+
+/// Removes the logs that a restore excludes, and marks those whose records it leaves to `restore-log`.
+fn leave_out(backup: &mut Backup, args: &RestoreArgs) -> Result<(), Failure> {
+    let excluded = Excluded::new(args.exclude.clone(), |it| backup.has_log(it))?;
+    for (name, is_deferred) in
+        (args.exclude.iter().map(|it| (it, false))).chain(args.defer.iter().map(|it| (it, true)))
+    {
+        if is_deferred || name != KAFKA_GROUPS_LOG {
+            let groups = Vec::from_iter(
+                import::select(backup, name, name)?
+                    .iter()
+                    .map(|it| it.group),
+            );
+            let source = is_deferred.then(|| backup.source(groups[0]));
+            groups
+                .iter()
+                .for_each(|it| backup.catalog.set_restoring(*it, source));
+        }
+    }
+    let logs = backup.catalog.topology().logs.clone();
+    backup
+        .catalog
+        .retain_logs(|it| !excluded.has(&logs[&it].name));
+    (backup.manifest.logs).retain(|it, _| backup.catalog.topology().logs.contains_key(it));
+    Ok(())
+}
+
 async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
-    let backup = args.backup.open(global).await?;
+    let mut backup = args.backup.open(global).await?;
+    leave_out(&mut backup, &args)?;
     let (manifest, id) = (&backup.manifest, backup.manifest.name());
     let layout = Layout {
         cluster: args.cluster,
@@ -218,8 +297,9 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
     let held = manifest
         .logs
         .iter()
-        .filter(|(it, _)| logs[it].voters.contains(&me));
+        .filter(|(it, _)| logs[it].voters.contains(&me) && logs[it].restoring.is_none());
     let held = Vec::from_iter(held);
+    held.iter().try_for_each(|(it, _)| backup.check(**it))?;
     let (size, dir) = (
         held.iter().map(|(_, it)| it.size()).sum(),
         args.dir.display(),
@@ -228,17 +308,17 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
     if size >= room {
         let (size, room) = (show(size), show(room));
         let cause = format!("{dir} has room for {room} beside the journals, and needs {size}");
-        return Err(Failure::new(Exit::Refused, cause).fix("use a larger disk, or more nodes"));
+        return Err(Failure::new(Exit::Refused, cause)
+            .fix("use a larger disk or more nodes, or --defer the tiered logs"));
     }
-    let mut pieces = pin!(backup.pieces(held.iter().map(|(group, _)| **group)));
+    let mut objects = pin!(backup.read(held.iter().map(|(group, _)| **group), 0));
     for &(group, copy) in &held {
-        let name = name_of(&backup.catalog, *group);
         let mut log = node
             .log(*group, copy.first(), copy.size())
             .map_err(disk_failure)?;
-        for _ in &copy.pieces {
-            let piece = pieces.next().await.expect("one for each piece")?;
-            log.push(&piece.check(name)?).map_err(disk_failure)?;
+        for _ in copy.objects(*group) {
+            let bytes = objects.next().await.expect("one for each object")?;
+            log.push(&blocks(&bytes)).map_err(disk_failure)?;
         }
         log.finish(copy.start, copy.fence, &copy.open(), &copy.committed)
             .map_err(disk_failure)?;
@@ -249,6 +329,17 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
         output::message(format!("next: restore each other node with --id {id}"));
     }
     output::message(format!("next: ringwood serve {dir}"));
+    if (backup.catalog.topology().logs.values()).any(|it| it.tiering.is_on()) {
+        output::message(
+            "next: ringwood cluster set --archive LOCATION; until then, tiered logs stay on the disks",
+        );
+    }
+    for name in &args.defer {
+        output::message(format!(
+            "next: ringwood backup restore-log {} {name} --id {id}",
+            args.backup.location
+        ));
+    }
     Ok(exit)
 }
 
@@ -270,9 +361,10 @@ fn check_names(backup: &Backup, layout: &Layout) -> Result<Vec<String>, Failure>
     Ok(warnings)
 }
 
-fn name_of(catalog: &Catalog, group: GroupId) -> &str {
-    let name = &catalog.topology().logs[&group].name;
-    main_name(name).unwrap_or(name)
+fn warn(warnings: &[String]) {
+    for warning in warnings {
+        output::message(format_args!("warning: {warning}"));
+    }
 }
 
 fn show(size: u64) -> String {
@@ -291,9 +383,7 @@ fn report(
         let names = manifest.left_out.join(", ");
         warnings.push(format!("this backup leaves out {names}"));
     }
-    for warning in &warnings {
-        output::message(format_args!("warning: {warning}"));
-    }
+    warn(&warnings);
     let logs = manifest.catalog.iter().flat_map(|it| &it.topology().logs);
     let logs = logs.filter(|(_, log)| !log.is_kept());
     let logs = logs.filter_map(|(group, log)| {

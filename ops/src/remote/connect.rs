@@ -303,6 +303,9 @@ pub(crate) fn fetch_failure(log: &str, from: u64, error: FetchError) -> Failure 
         FetchError::TimedOut => {
             failure(Exit::Unreachable).fix("check 'ringwood status', or use a longer --timeout")
         }
+        FetchError::Unavailable => failure(Exit::Unreachable).fix(format!(
+            "check 'ringwood status' and 'ringwood log describe {log}'"
+        )),
         FetchError::Denied => denied(format!("not authorised to read {log}"), "read"),
         FetchError::UnknownLog => failure(Exit::Refused).fix("'ringwood status' lists the logs"),
         FetchError::Damaged => failure(Exit::Refused)

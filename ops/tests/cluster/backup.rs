@@ -2,8 +2,10 @@
 
 mod checks;
 mod clients;
+mod one_log;
+mod prune;
 pub(crate) mod s3;
-mod stores;
+pub(crate) mod stores;
 
 use std::process::Command;
 

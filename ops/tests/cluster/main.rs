@@ -48,6 +48,7 @@ mod shards;
 #[path = "../../../net/tests/it/skip.rs"]
 mod skip;
 mod status;
+mod tiering;
 mod unsure;
 #[path = "../../../net/tests/it/watchdog.rs"]
 mod watchdog;

@@ -99,6 +99,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
         Request::Revision
         | Request::Stamp
         | Request::Sizes
+        | Request::ArchivedParts
         | Request::Plan(None)
         | Request::SafeToStop(_)
         | Request::Overview
@@ -113,6 +114,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
         Request::WatchLease { name, .. } => vec![Need::On(Right::Read, Resource::Lease, name)],
         // A joining node starts from a snapshot, which an administrator may fetch for it.
         Request::Local(Local::Snapshot) => vec![Need::Admin],
+        Request::Local(Local::Import(_)) => vec![Need::Admin],
         // The listener checks no grants for it.
         Request::Local(Local::Listener(_)) => vec![Need::Admin],
         Request::Local(
@@ -125,6 +127,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             | Local::Compare { .. }
             | Local::AwaitRevision(_)
             | Local::EnableCatalog
+            | Local::ProbeArchive(..)
             | Local::MarkLevel(_)
             | Local::BalanceLeaders,
         ) => vec![Need::Node],
@@ -157,6 +160,8 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         | Change::SetShards(_)
         | Change::ReplaceDeadAfter(_)
         | Change::LimitMoveRate(_)
+        | Change::SetArchive(..)
+        | Change::TakeOverArchive
         | Change::Cancel(_)
         | Change::Upgrade
         | Change::Register { .. }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Planner, unchanged};
+use crate::catalog::archive::StorageChange;
 use crate::catalog::change::{counted, listed};
 use crate::catalog::count::REPLICA_COUNT_DEFAULT;
 use crate::catalog::entry::NewLog;
@@ -12,7 +13,7 @@ use crate::catalog::settings::{self, Settings};
 use crate::catalog::{Catalog, Check, Edit, LogOptions, Refusal, SettingChanges};
 use crate::id::{GroupId, NodeId};
 use crate::limits::{LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX, VOTER_COUNT_MAX};
-use crate::topology::{Compaction, Granularity, Level, Retention};
+use crate::topology::{Compaction, Granularity, Level, Log, Retention, Tiering};
 
 /// Room in an entry for its id, summary and author.
 const ENTRY_OVERHEAD: usize = 4 << 10;
@@ -30,6 +31,15 @@ impl Planner<'_> {
         let main = Vec::from_iter(names.iter().map(String::as_str));
         let kept = Catalog::new_kept_names(compaction, main.iter().copied())?;
         self.catalog.check_new_names(&main, &kept)?;
+        for name in names {
+            (self.catalog).check_storage(
+                name,
+                &Log::default(),
+                options.storage,
+                compaction.is_on(),
+            )?;
+        }
+        self.describe_tiering(Tiering::default(), options);
         let settings = settings::changed(Settings::new(), changes);
         self.catalog
             .check_settings(self.catalog.topology.next_group, &settings)?;
@@ -94,6 +104,9 @@ impl Planner<'_> {
             settings,
             compaction,
             record_size_max: self.record_size_change(options)?.flatten(),
+            storage: Some(options.storage)
+                .filter(StorageChange::needs_level_3)
+                .unwrap_or_default(),
         };
         self.check_entry_size(&edit, names.len())?;
         Ok(edit)
@@ -143,6 +156,73 @@ impl Planner<'_> {
         }
         (self.catalog).require_level(Level::V3, "records above 1 MiB")?;
         Ok(Some(Some(size)))
+    }
+
+    /// `None` if the options leave tiering and a restore as they are.
+    fn storage_change(
+        &mut self,
+        options: &LogOptions,
+        groups: &BTreeSet<GroupId>,
+    ) -> Result<Option<(StorageChange, Vec<GroupId>)>, Refusal> {
+        let (catalog, change) = (self.catalog, options.storage);
+        if change.restoring > Some(0) {
+            return Err(Refusal::new(
+                Check::Invalid,
+                "only a new log can be restored",
+                "use another name",
+            ));
+        }
+        let mut changed = Vec::new();
+        for group in groups {
+            let log = &catalog.topology.logs[group];
+            catalog.check_storage(&log.name, log, change, options.compaction.is_on())?;
+            if log.tiering.changed(change.tiering) != log.tiering || change.restoring.is_some() {
+                changed.push(*group);
+            }
+        }
+        let Some(first) = changed.first() else {
+            return Ok(None);
+        };
+        self.describe_tiering(catalog.topology.logs[first].tiering, options);
+        Ok(Some((change, changed)))
+    }
+
+    fn describe_tiering(&mut self, old: Tiering, options: &LogOptions) {
+        let new = old.changed(options.storage.tiering);
+        let has_limit = new.local_bytes.or(new.local_seconds).is_some();
+        match new.is_on() {
+            _ if new == old => {}
+            true if has_limit => self.step("copy the records to the archive, and remove them from the disks beyond the local limits"),
+            true => self.step("copy the records to the archive; without a local limit, they also stay on the disks"),
+            false if old.is_on() => self.step("stop archiving; archived records stay readable"),
+            false => self.plan.warnings.push("local limits apply only to a tiered log".into()),
+        }
+    }
+
+    /// `None` takes over the present archive.
+    pub(super) fn set_archive(&mut self, new: Option<(&str, u64)>) -> Result<Edit, Refusal> {
+        let (location, id) = match new {
+            Some((location, id)) => {
+                self.plan.summary = format!("set the archive to {location}");
+                self.step("check that every node can write, read and delete there");
+                (location.to_owned(), self.catalog.archive_id(location, id)?)
+            }
+            None => {
+                let old = self.catalog.require_archive()?;
+                self.plan.summary = format!("take over the archive at {}", old.location);
+                self.step("stop all other copies of this cluster from changing the archive");
+                self.plan
+                    .warnings
+                    .push("records that only another copy has archived will be deleted".into());
+                (old.location.clone(), old.id)
+            }
+        };
+        let takes_over = new.is_none();
+        Ok(Edit::SetArchive {
+            location,
+            id,
+            takes_over,
+        })
     }
 
     /// `None` if the options leave compaction as it is.
@@ -203,6 +283,7 @@ impl Planner<'_> {
         let granularity = self.granularity_change(options)?;
         let granularity = granularity.map(|change| (change, groups.iter().copied().collect()));
         let compaction = self.compaction_change(options, &groups)?;
+        let storage = self.storage_change(options, &groups)?;
         let record_size_max = self.record_size_change(options)?;
         let record_size_max = record_size_max.map(|it| (it, groups.iter().copied().collect()));
         if let Some((Some(size), _)) = record_size_max {
@@ -234,6 +315,7 @@ impl Planner<'_> {
                 settings,
                 compaction,
                 record_size_max,
+                storage,
             });
         };
         self.require_idle()?;
@@ -254,6 +336,7 @@ impl Planner<'_> {
             settings,
             compaction,
             record_size_max,
+            storage,
         })
     }
 
@@ -273,6 +356,12 @@ impl Planner<'_> {
             "delete all records of {} on every node",
             counted(groups.len(), "log")
         ));
+        if groups
+            .iter()
+            .any(|it| self.catalog.topology.logs[it].tiering.has_been_on())
+        {
+            self.step("delete their records in the archive");
+        }
         self.plan.warnings.push("this cannot be undone".into());
         Ok(Edit::DeleteLogs {
             groups: groups.into_iter().collect(),

@@ -80,6 +80,8 @@ impl Catalog {
             Change::SetShards(count) => planner.set_shards(*count),
             Change::ReplaceDeadAfter(delay) => planner.set_dead_delay(*delay),
             Change::LimitMoveRate(limit) => planner.limit_move_rate(*limit),
+            Change::SetArchive(location, id) => planner.set_archive(Some((location, *id))),
+            Change::TakeOverArchive => planner.set_archive(None),
             Change::Cancel(id) => planner.cancel(*id),
             Change::Grant { user, grants } => planner.grant(user, grants),
             Change::Revoke { user, grants } => planner.revoke(user, grants),

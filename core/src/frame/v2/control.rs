@@ -8,6 +8,8 @@ use crate::limits::FRAME_BODY_SIZE_MAX;
 pub(super) const FIELDS_SIZE: usize = 32;
 /// The largest [`Call::body`].
 pub const CALL_SIZE_MAX: usize = 1 << 20;
+/// An import may be this much larger, to hold a largest block.
+pub(super) const IMPORT_EXTRA_SIZE: usize = 12 << 10;
 /// The largest [`CallReply::body`].
 pub const CALL_REPLY_SIZE_MAX: usize = FRAME_BODY_SIZE_MAX - FIELDS_SIZE;
 

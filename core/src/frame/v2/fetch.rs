@@ -10,6 +10,9 @@ use crate::frame::{Frame, Kind};
 
 const ISOLATION_AT: usize = offset_of!(ArchivedFetch, mode) + 1;
 
+/// The delay in a `busy` reply whose records have yet to come from the archive or a backup.
+pub(crate) const UNAVAILABLE_RETRY_US: u32 = 10_001;
+
 codes! {
     /// How a fetch treats transactions.
     Isolation(u8) {
@@ -21,6 +24,8 @@ codes! {
         Committed = 2 "committed",
         /// It reads one fragment of a large append. Its offset is the index of that block.
         Fragment = 3 "fragment",
+        /// Like `None`, but it also reads a log that is being restored.
+        Archiver = 4 "archiver",
     }
 }
 

@@ -276,6 +276,19 @@ impl Batch {
     }
 }
 
+/// The header of a batch without a producer or timestamps. It has yet to be [sealed](seal).
+pub(crate) fn header(codec: u16, record_count: u32) -> Vec<u8> {
+    let mut header = vec![0; ATTRIBUTES_AT];
+    header.put_u16(codec);
+    header.put_u32(record_count - 1);
+    header.put_i64(NO_TIMESTAMP);
+    header.put_i64(NO_TIMESTAMP);
+    // No producer id, epoch or sequence.
+    header.put_bytes(0xff, 14);
+    header.put_u32(record_count);
+    header
+}
+
 /// Fills in the fields up to and including the checksum.
 pub fn seal(offset: u64, batch: &mut [u8]) {
     write_prefix(offset, batch);

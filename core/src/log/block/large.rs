@@ -32,7 +32,7 @@ const IS_STUB: u32 = 1 << 29;
 pub(crate) const STUB_SIZE: usize = 24;
 const FLAG_BATCH: u32 = 1;
 /// Bounds the requests that one append or read takes.
-const FRAGMENT_COUNT_MAX: u32 = 64;
+pub(crate) const FRAGMENT_COUNT_MAX: u32 = 64;
 /// Any other block without records is smaller.
 const CONTROL_SIZE_MAX: usize = 1024;
 

@@ -6,7 +6,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::rebuild::{base_of, entry_of};
-use crate::id::{Epoch, Index, NodeId, Offset, ProducerId, Term};
+use crate::id::{Epoch, GroupId, Index, NodeId, Offset, ProducerId, Term};
 use crate::limits::SECTOR_SIZE;
 use crate::log::block::builder::{BlockBuilder, BlockStart, block_size};
 use crate::log::block::message::Message;
@@ -108,18 +108,7 @@ impl LogImage {
 
     /// Adds one append of these records.
     pub fn push_messages(&mut self, messages: &[Message]) {
-        let mut payload = Vec::new();
-        for message in messages {
-            message.encode_prefix(&mut payload);
-            payload.extend_from_slice(message.value.as_deref().unwrap_or_default());
-        }
-        let header = AppendHeader {
-            // An earlier restore has used another id.
-            producer: ProducerId(self.last.next_offset.0 + 1),
-            epoch: Epoch(1),
-            record_count: messages.len() as u32,
-            ..opaque_append(&payload)
-        };
+        let (header, payload) = append_of(messages, self.last.next_offset);
         self.push_append(BlockKind::Records, &header, &payload);
     }
 
@@ -147,12 +136,7 @@ impl LogImage {
         let mut open = open.to_vec();
         open.sort_by_key(|it| it.first_offset);
         transactions.open = open.clone();
-        // The default ticket means that the log has never had a transaction.
-        let least = Ticket {
-            token: 0,
-            counter: 1,
-        };
-        let ticket = transactions.ticket.max(least);
+        let ticket = transactions.ticket.max(Ticket::LEAST);
         for transaction in open {
             let commits = committed.contains(&transaction.producer);
             let marker = transactions.marker(transaction, commits, ticket, self.last.next_offset);
@@ -186,24 +170,8 @@ impl LogImage {
     }
 
     fn push_append(&mut self, kind: BlockKind, header: &AppendHeader, payload: &[u8]) {
-        // `push` sets the position in the chain.
-        let start = BlockStart {
-            group: self.header.group,
-            kind,
-            index: Index(1),
-            term: self.last.term.max(Term(1)),
-            first_offset: self.last.next_offset,
-            previous_sum: 0,
-            commit: Index(0),
-        };
-        let mut bytes = BytesMut::with_capacity(block_size(payload.len()));
-        let mut builder = BlockBuilder::begin(&mut bytes, start);
-        if kind == BlockKind::Records {
-            (builder.allows_attributes, builder.time_mark) = (true, self.producers.state().time);
-        }
-        let pushed = builder.push(&mut bytes, header, std::iter::once(payload));
-        pushed.expect("the append is valid");
-        builder.finish(&mut bytes).expect("the block has an append");
+        let (group, time) = (self.header.group, self.producers.state().time);
+        let bytes = unchained_block(group, kind, self.last, time, (header, payload));
         self.push(&Block::check(&bytes).expect("the block is valid"));
     }
 
@@ -249,6 +217,51 @@ impl LogImage {
         part.bytes.extend(footer.encode());
         (self.header.segment, self.header.previous_size) = (header.segment + 1, size);
     }
+}
+
+/// The append of these records at a log's `end`.
+pub(crate) fn append_of(messages: &[Message], end: Offset) -> (AppendHeader, Vec<u8>) {
+    let mut payload = Vec::new();
+    for message in messages {
+        message.encode_prefix(&mut payload);
+        payload.extend_from_slice(message.value.as_deref().unwrap_or_default());
+    }
+    let header = AppendHeader {
+        // An earlier restore has used another id.
+        producer: ProducerId(end.0 + 1),
+        epoch: Epoch(1),
+        record_count: messages.len() as u32,
+        ..opaque_append(&payload)
+    };
+    (header, payload)
+}
+
+/// A block of one append that follows `last`, but has no position in the chain of checksums.
+pub(crate) fn unchained_block(
+    group: GroupId,
+    kind: BlockKind,
+    last: Base,
+    time_mark: u32,
+    (header, payload): (&AppendHeader, &[u8]),
+) -> BytesMut {
+    let start = BlockStart {
+        group,
+        kind,
+        index: Index(1),
+        term: last.term.max(Term(1)),
+        first_offset: last.next_offset,
+        previous_sum: 0,
+        commit: Index(0),
+    };
+    let mut bytes = BytesMut::with_capacity(block_size(payload.len()));
+    let mut builder = BlockBuilder::begin(&mut bytes, start);
+    if kind == BlockKind::Records {
+        (builder.allows_attributes, builder.time_mark) = (true, time_mark);
+    }
+    let pushed = builder.push(&mut bytes, header, std::iter::once(payload));
+    pushed.expect("the append is valid");
+    builder.finish(&mut bytes).expect("the block has an append");
+    bytes
 }
 
 /// Passes to `write` what turns a journal of zeros into one with these checkpoints.

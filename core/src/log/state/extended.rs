@@ -8,6 +8,7 @@ use std::num::NonZeroU32;
 
 use bytes::{Buf, BufMut, BytesMut};
 
+use super::archived::Archived;
 use super::log_state::{LogState, Members};
 use super::producer_table::{CachedSum, Producer, ProducerTable, WindowEntry};
 use super::transactions::{OpenTransaction, Ticket, Transactions};
@@ -21,9 +22,20 @@ const VERSION: u8 = 2;
 const VERSION_TRANSACTIONS: u8 = 3;
 /// The end of large appends, and then all of one of the other versions.
 const VERSION_LARGE: u8 = 4;
-pub(super) const VERSIONS: [u8; 3] = [VERSION, VERSION_TRANSACTIONS, VERSION_LARGE];
+/// The archived objects, and then all of one of the other versions.
+const VERSION_ARCHIVED: u8 = 5;
+pub(super) const VERSIONS: [u8; 4] = [
+    VERSION,
+    VERSION_TRANSACTIONS,
+    VERSION_LARGE,
+    VERSION_ARCHIVED,
+];
 
 pub(super) fn encode(table: &ProducerTable, out: &mut BytesMut) {
+    if let Some(archived) = &table.state.archived {
+        out.put_u8(VERSION_ARCHIVED);
+        archived.encode(out);
+    }
     if table.state.large_end > Offset(0) {
         out.put_u8(VERSION_LARGE);
         put_number(out, table.state.large_end.0);
@@ -88,6 +100,11 @@ fn decode_transactions(bytes: &mut &[u8]) -> Option<Transactions> {
 /// All appends are committed, so they are attributed to the table's own `index` and `term`.
 pub(super) fn decode(bytes: &mut &[u8], index: Index, term: Term) -> Option<ProducerTable> {
     let (mut version, mut large_end) = (bytes.try_get_u8().ok()?, Offset(0));
+    let mut archived = None;
+    if version == VERSION_ARCHIVED {
+        archived = Some(Archived::decode(bytes)?.into());
+        version = bytes.try_get_u8().ok()?;
+    }
     if version == VERSION_LARGE {
         large_end = Offset(number(bytes).filter(|it| *it > 0)?);
         version = bytes.try_get_u8().ok()?;
@@ -112,6 +129,7 @@ pub(super) fn decode(bytes: &mut &[u8], index: Index, term: Term) -> Option<Prod
             time,
             transactions,
             large_end,
+            archived,
         },
         evicted_below: Some(Offset(number(bytes)?)),
         count_max: LOG_PRODUCER_COUNT_MAX,
@@ -240,6 +258,24 @@ mod tests {
             "02 23 ac02 08 03 {lists} 00 01 0500000000000000 ffffffff0f 00 02 0a0201020304 030101020304"
         );
         assert_eq!((hex(&bytes), count), (golden.replace(' ', ""), 0));
+        assert_damage_is_refused_or_harmless(&producers);
+    }
+
+    #[test]
+    fn the_layout_of_archived_objects_is_stable_and_damage_is_refused_or_harmless() {
+        let longs = |numbers: std::ops::Range<u64>| numbers.flat_map(u64::to_le_bytes);
+        let link = longs(3..11).chain((11..14).flat_map(u32::to_le_bytes));
+        let golden = Vec::from_iter(longs(1..3).chain(link.clone()).chain([1]).chain(link));
+        let archived = Archived::decode(&mut &golden[..]).unwrap();
+        let it = archived.head.last;
+        assert_eq!((archived.start, it.number, it.end, it.size), (1, 3, 7, 11));
+        let change = Change::Archived(archived.into());
+        assert_eq!(change.payload(), [&[6], &golden[..]].concat());
+        let mut producers = Producers::default();
+        producers.note_change(Index(8), change);
+        producers.extend(LOG_PRODUCER_COUNT_MAX);
+        let (bytes, _) = producers.latest().encode(AT.0, AT.1);
+        assert_eq!(hex(&bytes), format!("05{}020000000000", hex(&golden)));
         assert_damage_is_refused_or_harmless(&producers);
     }
 

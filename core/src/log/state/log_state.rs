@@ -1,5 +1,5 @@
-//! What a log's blocks determine besides its producers: members, fencing token, latest time and
-//! transactions.
+//! What a log's blocks determine besides its producers: members, fencing token, latest time,
+//! transactions and archived objects.
 //!
 //! The released checkpoint and snapshot types cannot gain fields, so this state is stored inside
 //! their `ProducerTable`. `docs/reference/disk-format.md` has the layouts.
@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
 
+use super::archived::Archived;
 use super::configuration::Configuration;
 use super::transactions::{OpenTransaction, Step, Ticket, Transactions};
 use crate::id::{Epoch, Offset, ProducerId};
@@ -20,6 +21,7 @@ const TAG_FENCE: u8 = 2;
 const TAG_END_EPOCH: u8 = 3;
 const TAG_TICKET: u8 = 4;
 const TAG_BEGIN: u8 = 5;
+const TAG_ARCHIVED: u8 = 6;
 
 /// A log's state as of one index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +35,7 @@ pub(crate) struct LogState {
     pub(crate) transactions: Transactions,
     /// Every stub and fragment has its offsets below this. A fragment counts with the offset that follows it.
     pub(crate) large_end: Offset,
+    pub(crate) archived: Option<Arc<Archived>>,
 }
 
 /// The members that a configuration block has set.
@@ -62,6 +65,7 @@ pub(crate) enum Change {
     Transaction(Box<Step>),
     /// From the header of a stub's or a fragment's block: its last offset and time mark.
     Large(Offset, u32),
+    Archived(Arc<Archived>),
 }
 
 impl LogState {
@@ -70,6 +74,7 @@ impl LogState {
             Change::Members(members) => self.members = Some(Arc::clone(members)),
             Change::Fence(token) => self.fence = self.fence.max(*token),
             Change::Time(mark) => self.time = self.time.max(*mark),
+            Change::Archived(it) => self.archived = Some(Arc::clone(it)),
             Change::EndEpoch { .. } => {}
             Change::Large(offset, mark) => {
                 self.large_end = Offset(offset.0.saturating_add(1));
@@ -162,6 +167,7 @@ impl Change {
                 term: header.term,
                 end: header.first_offset,
             },
+            TAG_ARCHIVED => Self::Archived(Archived::decode(&mut bytes)?.into()),
             TAG_TICKET => Step::Ticket(Ticket::decode(&mut bytes)?).into(),
             TAG_BEGIN => {
                 let ticket = Ticket::decode(&mut bytes)?;
@@ -203,6 +209,10 @@ impl Change {
                 }
                 Step::End(_) => unreachable!("a marker is a record"),
             },
+            Self::Archived(archived) => {
+                out.put_u8(TAG_ARCHIVED);
+                archived.encode(&mut out);
+            }
             Self::Time(_) | Self::Large(..) => unreachable!("it is in block headers"),
         }
         out

@@ -85,8 +85,8 @@ impl Append<'_> {
         (last_link < Some(marker.offset)).then_some(marker)
     }
 
-    /// Whether it advances its producer's sequence. Markers and appends without records do not.
+    /// Whether it advances its producer's sequence. Markers, restored appends and those without records do not.
     pub(in crate::log) fn is_sequenced(&self) -> bool {
-        self.header.record_count > 0 && self.header.sequence != SEQUENCE_END
+        self.header.record_count > 0 && self.header.sequence < SEQUENCE_END
     }
 }

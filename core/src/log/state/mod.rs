@@ -5,6 +5,7 @@ pub mod producers;
 pub mod tail;
 pub mod trims;
 
+pub(crate) mod archived;
 pub(crate) mod configuration;
 mod extended;
 pub(crate) mod log_state;

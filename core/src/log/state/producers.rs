@@ -16,6 +16,7 @@
 
 use std::collections::VecDeque;
 
+use super::archived::Archived;
 use super::log_state::{Change, LogState, Members};
 use super::producer_table::LoggedAppend;
 pub use super::producer_table::{ProducerRefusal, ProducerTable, Verdict};
@@ -25,6 +26,8 @@ use crate::log::block::{AppendHeader, Block};
 
 /// No client's append starts at or after this sequence. Markers have it.
 pub(crate) const SEQUENCE_END: Sequence = Sequence(1 << 63);
+/// The sequence of appends that were restored into a running cluster. Their producers are unknown there.
+pub(crate) const SEQUENCE_RESTORED: Sequence = Sequence(SEQUENCE_END.0 + 1);
 
 /// The producers of a group, from its last checkpoint to the end of its log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -98,6 +101,20 @@ impl Producers {
             _ => None,
         });
         token.unwrap_or(self.base.state.fence)
+    }
+
+    /// The archived objects as of `commit`.
+    pub(crate) fn archived(&self, commit: Index) -> Option<&Archived> {
+        let latest = self.state().archived.as_deref()?;
+        let mut uncommitted = self.changes.iter().rev().take_while(|(at, _)| *at > commit);
+        if !uncommitted.any(|(_, it)| matches!(it, Change::Archived(_))) {
+            return Some(latest);
+        }
+        let changed = self.changes.iter().rev().find_map(|(at, it)| match it {
+            Change::Archived(archived) if *at <= commit => Some(&**archived),
+            _ => None,
+        });
+        changed.or(self.base.state.archived.as_deref())
     }
 
     /// The transactions as of `commit`, where the log ends at `end`. It undoes the later markers. A

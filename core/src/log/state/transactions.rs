@@ -56,6 +56,12 @@ const POSITION_FLAG: u64 = 1 << 62;
 const POSITION_SHIFT: u32 = 20;
 
 impl Ticket {
+    /// The lowest ticket of a step. The default means that the log has never had a transaction.
+    pub(crate) const LEAST: Self = Self {
+        token: 0,
+        counter: 1,
+    };
+
     /// The counter from which a coordinator continues once `position` records of its own log are committed.
     #[doc(hidden)]
     #[must_use]

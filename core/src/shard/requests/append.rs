@@ -173,6 +173,9 @@ impl Requests<'_> {
                 ProposeRefusal::Full => AppendRefusal::overloaded(),
             })?;
         self.check_share(group)?;
+        if group.log().restoring.is_some() {
+            return Err(AppendRefusal::overloaded());
+        }
         if is_control || conditions.token > 0 || conditions.has_attributes {
             self.check_upgraded()?;
         }
@@ -316,7 +319,7 @@ impl Requests<'_> {
 
     /// A group may have as many uncommitted bytes as remain free for all. Stuck groups are thus
     /// refused long before they fill the journal.
-    fn check_share(&self, group: &Group) -> Result<(), AppendRefusal> {
+    pub(super) fn check_share(&self, group: &Group) -> Result<(), AppendRefusal> {
         let limit = self.cx.shape.ring.undecided_size_max();
         let share = limit.saturating_sub(self.replicas.sizes.uncommitted);
         if group.uncommitted_size() < share || group.id() == CATALOG {
@@ -374,6 +377,26 @@ impl Requests<'_> {
         frame: &Frame<'_>,
         ack: Ack,
     ) -> Result<(), AppendRefusal> {
+        let (index, offset) =
+            self.copy_append(slot, header, conditions, frame.payload().chunks())?;
+        self.replicas.groups[slot].on_append_proposed(index, header, offset);
+        self.requests.logs[slot].acks.push_back(Ack {
+            index,
+            offset,
+            ..ack
+        });
+        Ok(())
+    }
+
+    /// Adds an append to the open block. Returns that block's index, and the first offset.
+    #[inline]
+    pub(super) fn copy_append<'a>(
+        &mut self,
+        slot: Slot,
+        header: &AppendHeader,
+        conditions: &Conditions,
+        chunks: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<(Index, Offset), AppendRefusal> {
         // The backlog can change only after the open block is closed.
         let is_open = self.replicas.open_slot() == Some(slot);
         if !is_open && self.storage().is_backed_up(slot) {
@@ -403,7 +426,6 @@ impl Requests<'_> {
         block.allows_batch = conditions.is_batch;
         block.allows_stub = conditions.is_large;
         let first_offset = block.next_offset();
-        let chunks = frame.payload().chunks();
         if self.replicas.journal.push_append(header, chunks).is_err() {
             return Err(AppendRefusal::of(NotCommittedReason::Malformed));
         }
@@ -411,7 +433,6 @@ impl Requests<'_> {
         self.cx.counters.appended_bytes += size as u64;
         let group = &mut self.replicas.groups[slot];
         let index = group.tail().last_index().next();
-        group.on_append_proposed(index, header, first_offset);
         if (conditions.has_attributes || conditions.is_batch || conditions.is_large)
             && let Some(block) = self.replicas.journal.open_block()
         {
@@ -424,12 +445,7 @@ impl Requests<'_> {
             };
             group.on_state_changed(index, change);
         }
-        self.requests.logs[slot].acks.push_back(Ack {
-            index,
-            offset: first_offset,
-            ..ack
-        });
-        Ok(())
+        Ok((index, first_offset))
     }
 
     pub(super) fn journal_full(&self) -> AppendRefusal {

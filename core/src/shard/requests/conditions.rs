@@ -36,6 +36,16 @@ impl Requests<'_> {
         }
     }
 
+    /// The offset of the next record, after those of the open block.
+    pub(super) fn next_offset(&self, slot: Slot) -> Offset {
+        let (group, open) = (
+            &self.replicas.groups[slot],
+            self.replicas.journal.open_block(),
+        );
+        let open = open.filter(|block| block.start().group == group.id());
+        open.map_or(group.tail().next_offset(), |block| block.next_offset())
+    }
+
     /// Checks a new append's conditions, and raises the log's token to the append's.
     pub(super) fn apply_conditions(
         &mut self,
@@ -56,12 +66,7 @@ impl Requests<'_> {
             });
         }
         if let Some(wanted) = conditions.if_end.map(Offset) {
-            let open = self
-                .replicas
-                .journal
-                .open_block()
-                .filter(|block| block.start().group == group.id());
-            let end = open.map_or(group.tail().next_offset(), |block| block.next_offset());
+            let end = self.next_offset(slot);
             if (group.end_offset()..end).contains(&wanted) {
                 return Err(AppendRefusal::uncommitted());
             }

@@ -173,8 +173,13 @@ impl Requests<'_> {
             };
         }
         let end = readable_end(group, &request);
-        if request.from < group.trims().start() {
-            self.reply_fetch(slot, &request, FetchOutcome::Trimmed);
+        if group.log().restoring.is_some() && request.isolation != Isolation::Archiver {
+            self.reply_unavailable(slot, &request);
+        } else if request.from < group.start()
+            // An open transaction can hold the stable end among the archived records.
+            || request.from < group.trims().start() && (request.from < end || group.archived().is_none())
+        {
+            self.fetch_cold(slot, request);
         } else if request.from == LIST_OPEN && wants_stability(group, &request) {
             self.reply_fetch(slot, &request, FetchOutcome::Ok);
         } else if request.from > group.end_offset() {
@@ -198,7 +203,7 @@ impl Requests<'_> {
         }
     }
 
-    fn is_read_budget_spent(&self) -> bool {
+    pub(super) fn is_read_budget_spent(&self) -> bool {
         self.reader.is_busy() || self.requests.fetched_size >= FETCH_TURN_SIZE_MAX
     }
 
@@ -236,15 +241,10 @@ impl Requests<'_> {
         match blocks {
             Some(blocks) => self.reply_blocks(slot, request, blocks),
             // The blocks were committed, so they are either trimmed or corrupt.
-            None => {
-                let is_trimmed = request.from < self.replicas.groups[slot].trims().start();
-                let outcome = if is_trimmed {
-                    FetchOutcome::Trimmed
-                } else {
-                    FetchOutcome::Damaged
-                };
-                self.reply_fetch(slot, request, outcome);
+            None if request.from < self.replicas.groups[slot].trims().start() => {
+                self.fetch_cold(slot, *request)
             }
+            None => self.reply_fetch(slot, request, FetchOutcome::Damaged),
         }
     }
 
@@ -305,7 +305,12 @@ impl Requests<'_> {
         self.cx.reply_frame(request.connection, frame);
     }
 
-    fn fetch_reply(&self, slot: Slot, request: &FetchRequest, outcome: FetchOutcome) -> FetchReply {
+    pub(super) fn fetch_reply(
+        &self,
+        slot: Slot,
+        request: &FetchRequest,
+        outcome: FetchOutcome,
+    ) -> FetchReply {
         let group = &self.replicas.groups[slot];
         let retry_after_us = if outcome == FetchOutcome::Busy {
             RETRY_AFTER_US
@@ -315,7 +320,7 @@ impl Requests<'_> {
         FetchReply {
             request: request.request.0,
             end_offset: group.end_offset().0,
-            first_offset: group.trims().start().0,
+            first_offset: group.start().0,
             term: group.raft().term().0,
             leader: group.raft().leader().unwrap_or_default().0,
             retry_after_us,

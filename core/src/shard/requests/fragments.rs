@@ -54,7 +54,7 @@ impl Requests<'_> {
     ) {
         let group = &self.replicas.groups[slot];
         let is_deleted = request.from.0 < group.first_kept().0 && !group.is_front_lost();
-        let outcome = match result {
+        match result {
             ReadResult::Found(found) => {
                 let block = trusted_blocks(&found.slices).next();
                 let block = block.map(|it| (it.header().first_offset, it.fragment().is_some()));
@@ -72,11 +72,12 @@ impl Requests<'_> {
                     let (slices, _) = found.into_owned(&mut self.cx.counters.read_copied_bytes);
                     return self.reply_blocks(slot, request, slices);
                 }
-                FetchOutcome::Trimmed
+                self.fetch_cold(slot, *request);
             }
-            ReadResult::Absent if is_deleted => FetchOutcome::Trimmed,
-            ReadResult::Absent | ReadResult::Corrupt(_) => FetchOutcome::Damaged,
-        };
-        self.reply_fetch(slot, request, outcome);
+            ReadResult::Absent if is_deleted => self.fetch_cold(slot, *request),
+            ReadResult::Absent | ReadResult::Corrupt(_) => {
+                self.reply_fetch(slot, request, FetchOutcome::Damaged)
+            }
+        }
     }
 }

@@ -5,12 +5,15 @@
 mod absent;
 mod append;
 mod capacity;
+mod cold;
 mod conditions;
 mod expiry;
 mod fetch;
 mod fragments;
+mod import;
 mod readmission;
 mod retries;
+mod tier;
 mod transactions;
 mod trim;
 mod upload;
@@ -25,13 +28,15 @@ use super::replicas::{Group, Replicas, ReplicasState};
 use super::storage::{Storage, StorageState};
 use crate::bugs::{self, Bug};
 use crate::id::Offset;
-use crate::id::{ConnectionId, Index, Nanos, NodeId, Term};
+use crate::id::{ConnectionId, GroupId, Index, Nanos, NodeId, Term};
 use crate::log::block::expand::Expansion;
+pub use cold::{ColdRead, ColdResult};
 use conditions::Confirmed;
 use expiry::Expiry;
 pub use fetch::DeferredReply;
 use readmission::Readmissions;
 use retries::{Ack, Retries};
+use tier::TierWork;
 use trim::TrimWait;
 use upload::Uploads;
 
@@ -54,6 +59,8 @@ struct Waiters {
     trimming: Vec<TrimWait>,
     uploads: Uploads,
     expiry: Expiry,
+    tier: Option<Box<TierWork>>,
+    imported: import::Fragments,
     /// The last block without records that this leader wrote for a client.
     control: Index,
     /// The end offset at the last eviction of idle producers.
@@ -70,6 +77,10 @@ pub(super) struct RequestsState {
     fetched_size: usize,
     /// Fetches of older clients that have found Kafka batches.
     pub(super) expansions: VecDeque<(DeferredReply, Expansion)>,
+    pub(super) cold_reads: VecDeque<ColdRead>,
+    pub(super) archive_alarms: Vec<String>,
+    /// Tiered logs that have committed a block in this turn, and so may propose their next change.
+    committed_tiers: Vec<GroupId>,
     /// When retention is next checked.
     retention_at: Nanos,
     /// When idle producers are next evicted.
@@ -125,6 +136,7 @@ impl RequestsState {
     /// Earlier age samples do not describe a log that a snapshot has replaced.
     pub(super) fn on_reset(&mut self, slot: Slot) {
         self.logs[slot].expiry = Expiry::default();
+        self.logs[slot].tier = None;
     }
 
     #[cfg(feature = "sim")]
@@ -162,6 +174,9 @@ impl Requests<'_> {
         self.acknowledge(slot, index, term);
         self.continue_upload(slot);
         self.settle_trims(slot, index);
+        if self.requests.logs[slot].tier.is_some() {
+            (self.requests.committed_tiers).push(self.replicas.groups[slot].id());
+        }
         let start = self.replicas.groups[slot].trims().start();
         if std::mem::replace(&mut self.requests.logs[slot].cache_start, start) != start {
             self.reader.uncache_before(slot, start);
@@ -172,6 +187,7 @@ impl Requests<'_> {
     pub(super) fn on_stepped_down(&mut self, slot: Slot, leader: Option<NodeId>) {
         self.abandon_acks(slot, leader);
         self.abandon_upload(slot);
+        self.requests.logs[slot].imported.clear();
         self.abandon_trims(slot);
         self.wake_waiting(slot);
     }

@@ -84,7 +84,11 @@ impl Requests<'_> {
         Ok(())
     }
 
-    fn put_marker(&mut self, slot: Slot, marker: Marker) -> Result<Index, AppendRefusal> {
+    pub(super) fn put_marker(
+        &mut self,
+        slot: Slot,
+        marker: Marker,
+    ) -> Result<Index, AppendRefusal> {
         let (header, payload) = marker.append();
         if self.storage().is_backed_up(slot) {
             return Err(self.journal_full());

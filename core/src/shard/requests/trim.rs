@@ -3,6 +3,7 @@
 
 use super::Requests;
 use super::expiry::SAMPLE_COUNT;
+use crate::archive::Archived;
 use crate::frame::client::{ArchivedTrimRequest, TrimReply};
 use crate::frame::code::TrimOutcome;
 use crate::id::{ConnectionId, Index, Nanos, Offset, RequestId, UnixSeconds};
@@ -46,7 +47,11 @@ impl Requests<'_> {
         let request = RequestId(body.request.to_native());
         let before = Offset(body.before.to_native());
 
-        let outcome = match self.trim(slot, before) {
+        let result = match self.replicas.groups[slot].log().restoring {
+            Some(_) => Err(TrimOutcome::Busy),
+            None => self.trim(slot, before),
+        };
+        let outcome = match result {
             Ok(None) => TrimOutcome::Done,
             Ok(Some(index)) => {
                 self.requests.logs[slot].trimming.push(TrimWait {
@@ -61,12 +66,8 @@ impl Requests<'_> {
         self.reply_trim(slot, connection, request, outcome);
     }
 
-    /// Proposes a trim and returns its index; `None` if the log already starts there or later.
-    pub(super) fn trim(
-        &mut self,
-        slot: Slot,
-        before: Offset,
-    ) -> Result<Option<Index>, TrimOutcome> {
+    /// Whether this node may change either start of the log now.
+    pub(super) fn check_trim(&self, slot: Slot) -> Result<(), TrimOutcome> {
         let group = &self.replicas.groups[slot];
         match group.raft().can_propose() {
             Ok(()) => {}
@@ -75,18 +76,40 @@ impl Requests<'_> {
                 return Err(TrimOutcome::Busy);
             }
         }
-        // A new leader does not know the committed end yet.
-        let is_new = group.tail().term_at(group.raft().commit()) != Some(group.raft().term());
         // One at a time, because a trim may use the journal space reserved for votes.
-        if is_new || group.trims().latest() != group.trims().start() || self.requests.is_stopping {
-            return Err(TrimOutcome::Busy);
+        let is_changing = group.trims().latest() != group.trims().start()
+            || group.archived() != group.producers().state().archived.as_deref();
+        match !group.is_established() || is_changing || self.requests.is_stopping {
+            true => Err(TrimOutcome::Busy),
+            false => Ok(()),
         }
-        if before > group.end_offset() {
-            return Err(TrimOutcome::BeyondEnd);
+    }
+
+    /// Proposes a new start and returns its index; `None` if the log already starts there or later.
+    pub(super) fn trim(
+        &mut self,
+        slot: Slot,
+        before: Offset,
+    ) -> Result<Option<Index>, TrimOutcome> {
+        self.check_trim(slot)?;
+        let group = &self.replicas.groups[slot];
+        match group.archived() {
+            _ if before > group.end_offset() => Err(TrimOutcome::BeyondEnd),
+            _ if before <= group.start() => Ok(None),
+            Some(&it) => self
+                .put_archived(
+                    slot,
+                    Archived {
+                        start: before.0,
+                        ..it
+                    },
+                )
+                .map(Some),
+            None => self.put_trim(slot, before).map(Some),
         }
-        if before <= group.trims().start() {
-            return Ok(None);
-        }
+    }
+
+    pub(super) fn put_trim(&mut self, slot: Slot, before: Offset) -> Result<Index, TrimOutcome> {
         self.replicas().close_block();
         self.replicas()
             .open_block(slot, BlockKind::Trim, TRIM_SIZE)
@@ -101,7 +124,7 @@ impl Requests<'_> {
         let group = &mut self.replicas.groups[slot];
         let index = group.tail().last_index();
         group.on_trim_proposed(index, before);
-        Ok(Some(index))
+        Ok(index)
     }
 
     /// Answers the trims that are committed.
@@ -138,7 +161,7 @@ impl Requests<'_> {
         let leader = group.raft().leader();
         let reply = TrimReply {
             request: request.0,
-            first_offset: group.trims().start().0,
+            first_offset: group.start().0,
             end_offset: group.end_offset().0,
             leader: leader.unwrap_or_default().0,
             outcome: outcome.code(),
@@ -148,6 +171,11 @@ impl Requests<'_> {
 
     /// Applies retention, if the check is due.
     pub(crate) fn maybe_retain(&mut self) {
+        while let Some(group) = self.requests.committed_tiers.pop() {
+            if let Some(slot) = self.replicas.active_slot(group) {
+                self.advance_tier(slot);
+            }
+        }
         let now = self.cx.now;
         if now < self.requests.retention_at {
             return;
@@ -164,41 +192,62 @@ impl Requests<'_> {
                 .retention
                 .get(&group.id())
                 .filter(|_| group.id() != CATALOG);
-            let Some(retention) = group.log().retention.or(own.copied()) else {
+            let (log, tiering) = (group.log(), group.log().tiering);
+            let total = log
+                .retention
+                .or(own.copied())
+                .filter(|_| log.restoring.is_none());
+            let start = total.map_or(Offset(0), |it| self.retained_from(slot, it, false));
+            if tiering.has_been_on() {
+                let local_start = tiering.local().map(|it| self.retained_from(slot, it, true));
+                let work = self.requests.logs[slot].tier.get_or_insert_default();
+                (work.start, work.local_start) = (start, local_start.unwrap_or_default());
+                self.advance_tier(slot);
                 continue;
-            };
-            let has_small_segments = self.cx.shape.small_segment_size(group.log()).is_some();
-            let mut by_segment = retention;
-            let exact = by_segment.bytes.take_if(|_| has_small_segments);
-            let kept = group.segments().kept_from(&by_segment, self.cx.date);
-            let mut kept = kept
-                .max(exact.and_then(|bytes| kept_closely(group, bytes)))
-                .unwrap_or_default();
-            if let (Some(bytes), Some(Shortage::Space)) = (retention.bytes, self.storage.shortage())
-            {
-                kept = kept.max(kept_with_journal(group, bytes).unwrap_or_default());
-            }
-            if let Some(seconds) = retention.seconds {
-                let end = group.end_offset();
-                let age = Nanos(seconds.saturating_mul(NANOS_PER_SECOND));
-                let granule = group.log().granularity.millis.map_or(u64::MAX, |millis| {
-                    millis
-                        .saturating_mul(1_000_000)
-                        .max(age.0 / GRANULE_COUNT_MAX)
-                });
-                let roll_seconds = (seconds / ROLL_COUNT).min(granule / NANOS_PER_SECOND);
-                let is_roll_due = needs_roll(group, roll_seconds, self.cx.date);
-                self.storage().set_roll_due(slot, is_roll_due);
-                // Followers sample too, so that a new leader knows the ages.
-                let expiry = &mut self.requests.logs[slot].expiry;
-                let step = Nanos(granule.min(age.0 / SAMPLE_COUNT));
-                kept = kept.max(expiry.advance(now, end, age, step));
             }
             let group = &self.replicas.groups[slot];
-            if kept > group.trims().latest() && group.raft().is_leader() {
-                self.trim_between_uploads(slot, kept);
+            // With archived records, this node's settings of the log are out of date.
+            if start > group.trims().latest()
+                && group.raft().is_leader()
+                && group.archived().is_none()
+            {
+                self.trim_between_uploads(slot, start);
             }
         }
+    }
+
+    /// The start that the total or the local limits demand among the records on the disks.
+    fn retained_from(&mut self, slot: Slot, limits: Retention, is_local: bool) -> Offset {
+        let group = &self.replicas.groups[slot];
+        let has_small_segments = self.cx.shape.small_segment_size(group.log()).is_some();
+        let mut by_segment = limits;
+        let exact = by_segment.bytes.take_if(|_| has_small_segments);
+        let kept = group.segments().kept_from(&by_segment, self.cx.date);
+        let mut kept = kept.max(exact.and_then(|bytes| kept_closely(group, bytes)));
+        if let (Some(bytes), Some(Shortage::Space)) = (limits.bytes, self.storage.shortage()) {
+            kept = kept.max(kept_with_journal(group, bytes));
+        }
+        if let Some(seconds) = limits.seconds {
+            let end = group.end_offset();
+            let age = Nanos(seconds.saturating_mul(NANOS_PER_SECOND));
+            let granule = group.log().granularity.millis.map_or(u64::MAX, |millis| {
+                millis
+                    .saturating_mul(1_000_000)
+                    .max(age.0 / GRANULE_COUNT_MAX)
+            });
+            let roll_seconds = (seconds / ROLL_COUNT).min(granule / NANOS_PER_SECOND);
+            let is_roll_due = needs_roll(group, roll_seconds, self.cx.date);
+            self.storage().set_roll_due(slot, is_roll_due);
+            // Followers sample too, so that a new leader knows the ages.
+            let log = &mut self.requests.logs[slot];
+            let expiry = match is_local {
+                true => &mut log.tier.get_or_insert_default().local_expiry,
+                false => &mut log.expiry,
+            };
+            let step = Nanos(granule.min(age.0 / SAMPLE_COUNT));
+            kept = kept.max(Some(expiry.advance(self.cx.now, end, age, step)));
+        }
+        kept.unwrap_or_default()
     }
 }
 

@@ -96,6 +96,10 @@ impl Requests<'_> {
         upload.filter(|it| it.waiting.is_some() || now.since(it.answered_at) < FRAGMENT_TIMEOUT)
     }
 
+    pub(super) fn has_active_upload(&mut self, slot: Slot) -> bool {
+        self.active_upload(slot).is_some()
+    }
+
     /// Refuses a request whose block would end an upload.
     pub(super) fn check_no_upload(&mut self, slot: Slot) -> Result<(), AppendRefusal> {
         let Some(upload) = self.active_upload(slot) else {
@@ -155,6 +159,7 @@ impl Requests<'_> {
             if let Some(before) = upload.trim {
                 self.trim_between_uploads(slot, before);
             }
+            self.advance_tier(slot);
         }
         Ok(())
     }
@@ -209,6 +214,22 @@ impl Requests<'_> {
         if frame.payload().chunks().flatten().next() != Some(&TAG_FRAGMENT) {
             return Err(malformed);
         }
+        let last = self.store_fragment(slot, header, frame.payload().chunks())?;
+        let upload = self.requests.logs[slot].uploads.current.as_mut();
+        let upload = upload.expect("checked above");
+        upload.received.add(header.payload_size, header.payload_sum);
+        (upload.last, upload.waiting) = (last, Some(ack));
+        self.continue_upload(slot);
+        Ok(())
+    }
+
+    /// Proposes a fragment, and returns its index.
+    pub(super) fn store_fragment<'a>(
+        &mut self,
+        slot: Slot,
+        header: &AppendHeader,
+        chunks: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<Index, AppendRefusal> {
         self.check_followers(&self.replicas.groups[slot])?;
         let size = header.payload_size as usize;
         if self.replicas.journal.pressure().size_free == 0
@@ -226,20 +247,15 @@ impl Requests<'_> {
             payload_size: header.payload_size,
             ..opaque_append(&[])
         };
-        let pushed = (self.replicas.journal).push_opaque(&opaque, frame.payload().chunks());
+        let pushed = (self.replicas.journal).push_opaque(&opaque, chunks);
         self.replicas().close_block();
-        pushed.map_err(|_| malformed)?;
+        pushed.map_err(|_| AppendRefusal::of(NotCommittedReason::Malformed))?;
         self.cx.counters.appended_bytes += size as u64;
         self.cx.counters.fragments += 1;
         let group = &mut self.replicas.groups[slot];
         let last = group.tail().last_index();
         group.on_state_changed(last, Change::Large(group.tail().next_offset(), 0));
-        let upload = self.requests.logs[slot].uploads.current.as_mut();
-        let upload = upload.expect("checked above");
-        upload.received.add(header.payload_size, header.payload_sum);
-        (upload.last, upload.waiting) = (last, Some(ack));
-        self.continue_upload(slot);
-        Ok(())
+        Ok(last)
     }
 
     /// Answers the last fragment, if enough of the earlier ones are committed.

@@ -22,12 +22,12 @@ const FRAGMENT_SIZE: usize = 20_000;
 const SIZE_MAX: usize = 200_000;
 
 /// Every fragment differs, and shows the record's id.
-fn value(id: u64, size: usize) -> Vec<u8> {
+pub(super) fn value(id: u64, size: usize) -> Vec<u8> {
     let words = (0..size.div_ceil(8) as u64).flat_map(|at| (id | at << 32).to_le_bytes());
     words.take(size).collect()
 }
 
-fn records(id: u64, size: usize) -> Records {
+pub(super) fn records(id: u64, size: usize) -> Records {
     match size {
         ..1000 => Records::one(value(id, size).into()).unwrap(),
         _ => Records::large(vec![Message::new(value(id, size))], FRAGMENT_SIZE),

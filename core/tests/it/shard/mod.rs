@@ -35,6 +35,7 @@ mod sequence_conflict;
 mod small_logs;
 mod snapshots;
 mod stuck_logs;
+mod tiering;
 mod transactions;
 mod trims;
 mod unsure;

@@ -75,6 +75,7 @@ impl Topic<'_> {
             first.retention,
             first.compaction,
             first.max_record_size,
+            first.tiering,
         )
     }
 

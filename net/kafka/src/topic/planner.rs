@@ -25,6 +25,7 @@ pub struct Planner {
     /// starts, so that level says nothing.
     pub(crate) is_at_level_1: bool,
     node_count: usize,
+    has_archive: bool,
 }
 
 /// The replicas of each partition.
@@ -42,6 +43,7 @@ impl Planner {
         Self {
             is_at_level_1: overview.level == Level::V1.0,
             node_count: overview.members.len(),
+            has_archive: overview.archive.is_some(),
         }
     }
 
@@ -49,6 +51,7 @@ impl Planner {
         Self {
             is_at_level_1: topology.level == Level::V1,
             node_count: topology.nodes.len(),
+            has_archive: topology.archive.is_some(),
         }
     }
 
@@ -74,7 +77,9 @@ impl Planner {
 
     /// Applies edits to `base`, and keeps what the cluster can store.
     pub fn edit(self, base: Settings, edits: &[Edit]) -> Result<Settings, Error> {
+        let may_tier = self.has_archive || settings::tiering::is_enabled(&base);
         let mut new = settings::edit(base, edits)?;
+        settings::tiering::check(&new, may_tier)?;
         if self.is_at_level_1 {
             settings::drop_unstorable(&mut new);
         }

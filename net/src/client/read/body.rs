@@ -64,7 +64,7 @@ impl Client {
     }
 
     /// The replies for [`Fragments::check`], in order. `mode` is that of the read that found the stub.
-    pub fn read_fragments(
+    pub(in crate::client) fn read_fragments(
         &self,
         log: GroupId,
         fragments: &Fragments,

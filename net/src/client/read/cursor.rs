@@ -231,6 +231,7 @@ impl Cursor {
     fn ask(&mut self) -> Result<(), FetchError> {
         let (id, client) = (self.id()?, &self.client);
         let records = |wait| ReadRequest {
+            fails_fast: false,
             from: self.from,
             size_max: FETCH_SIZE_MAX,
             wait,

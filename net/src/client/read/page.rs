@@ -33,6 +33,8 @@ pub struct ReadRequest {
     pub wait: Duration,
     pub mode: ReadMode,
     pub isolation: Isolation,
+    /// Whether it fails at once with [`FetchError::Unavailable`], and does not wait for the archive.
+    pub fails_fast: bool,
 }
 
 impl ReadRequest {
@@ -45,6 +47,7 @@ impl ReadRequest {
             wait: Duration::ZERO,
             mode: ReadMode::Linearizable,
             isolation: Isolation::None,
+            fails_fast: false,
         }
     }
 }
@@ -150,6 +153,7 @@ impl Client {
                 mode: request.mode,
             },
             isolation: request.isolation,
+            fails_fast: request.fails_fast,
             answer,
         });
         async move { Ok(result.await.map_err(|_| FetchError::Closed)??) }

@@ -40,16 +40,24 @@ impl Client {
         let group = self.known_id(log)?;
         let end = self.end_of(group).await?;
         let (mut low, mut high) = (0, end);
+        // Records on the disks are searched first, so that a recent time needs no archive.
+        let mut archived_end = 0;
         while low < end {
-            let (from, size_max) = if low < high {
-                (low.midpoint(high), 1)
-            } else {
-                (low, FETCH_SIZE_MAX)
+            let fails_fast = low.max(archived_end) < high;
+            let (from, size_max) = match low < high {
+                true if fails_fast => (low.max(archived_end).midpoint(high), 1),
+                true => (low.midpoint(high), 1),
+                false => (low, FETCH_SIZE_MAX),
             };
-            let page = match self
-                .read_stored(group, ReadRequest::new(from, size_max))
-                .await
-            {
+            let request = ReadRequest {
+                fails_fast,
+                ..ReadRequest::new(from, size_max)
+            };
+            let page = match self.read_stored(group, request).await {
+                Err(FetchError::Unavailable) if fails_fast => {
+                    archived_end = from + 1;
+                    continue;
+                }
                 Err(FetchError::Trimmed { first_offset }) if first_offset > from => {
                     low = match self.compacted(log, group) {
                         Some(it) => match Box::pin(it.find_time(first_offset, timestamp)).await? {

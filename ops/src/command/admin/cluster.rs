@@ -7,6 +7,7 @@ use ringwood_net::client::admin::Change;
 use serde_json::json;
 
 use super::{Ask, Flags, overview, parse_optional, print, wait_until};
+use crate::backup::archive::normalise;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::Wide;
@@ -43,6 +44,12 @@ enum Subcommand {
         #[arg(long, group = "setting", value_name = "RATE")]
         #[arg(value_parser = |text: &str| parse_optional(text, parse_rate))]
         move_rate_limit: Option<OrOff<u64>>,
+        /// Keep the older records of tiered logs in s3://BUCKET/PREFIX, or in a directory that all nodes share
+        #[arg(long, group = "setting", value_name = "LOCATION")]
+        archive: Option<String>,
+        /// Write to the archive although another copy of this cluster has used it
+        #[arg(long, group = "setting")]
+        take_over_archive: bool,
         #[command(flatten)]
         flags: Flags,
     },
@@ -69,14 +76,15 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             } else {
                 ""
             };
-            let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "level": level, "shards": it.shards, "replace_dead_after": delay, "move_rate_limit": it.move_rate_limit.map(Wide) });
+            let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "level": level, "shards": it.shards, "replace_dead_after": delay, "move_rate_limit": it.move_rate_limit.map(Wide), "archive": it.archive });
             let catalog = if it.has_catalog { "yes" } else { "no" };
             print(
                 global,
                 &document,
                 &format!(
-                    "cluster: {name}\ncatalog: {catalog}\nfeature level: {level}{upgrade}\nshards: {}\nreplace-dead-after: {delay}\nmove-rate-limit: {limit}\n",
-                    it.shards
+                    "cluster: {name}\ncatalog: {catalog}\nfeature level: {level}{upgrade}\nshards: {}\nreplace-dead-after: {delay}\nmove-rate-limit: {limit}\narchive: {}\n",
+                    it.shards,
+                    it.archive.as_deref().unwrap_or("none")
                 ),
             )
         }
@@ -84,8 +92,11 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             shards,
             replace_dead_after,
             move_rate_limit,
+            archive,
+            take_over_archive,
             flags,
         } => {
+            let archive = archive.as_deref().map(normalise).transpose()?;
             if let Some(count) = shards {
                 let started = wait_until(global, async || {
                     // A node's settings are those at the time of connecting.
@@ -112,9 +123,13 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             let changes = [
                 move_rate_limit.map(Change::LimitMoveRate),
                 replace_dead_after.map(Change::ReplaceDeadAfter),
+                archive.map(|it| Change::SetArchive(it, ringwood_net::clock::random_u64())),
             ];
             for change in changes.into_iter().flatten() {
                 flags.run(&client, change, Ask::OnTerminal, global).await?;
+            }
+            if take_over_archive {
+                (flags.run(&client, Change::TakeOverArchive, Ask::Always, global)).await?;
             }
             Ok(Exit::Ok)
         }

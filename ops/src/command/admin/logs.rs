@@ -41,7 +41,7 @@ Examples:
         #[arg(value_parser = parse_log_name)]
         name: String,
     },
-    /// Change the retention, the compaction, the record size limit or the number of replicas of logs
+    /// Change the retention, the tiering, the compaction, the record size limit or the number of replicas of logs
     Alter(Settings),
     /// Delete logs and all their records
     Delete {
@@ -67,6 +67,16 @@ pub(crate) struct Settings {
     /// Delete the oldest segments beyond this size (10GB, 512MiB), or 'off'
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| parse_optional(text, parse_size))]
     retain_size: Option<Limit<u64>>,
+    /// Copy the records to the cluster's archive; --tier=off stops that
+    #[arg(long, value_name = "on|off", num_args = 0..=1, require_equals = true, default_missing_value = "on",
+        hide_possible_values = true, value_parser = clap::builder::BoolishValueParser::new())]
+    tier: Option<bool>,
+    /// Remove archived records from the disks after this age, or 'off'
+    #[arg(long, value_name = "AGE", value_parser = |text: &str| parse_optional(text, parse_age))]
+    local_retain_for: Option<Limit<Duration>>,
+    /// Remove archived records from the disks beyond this size, or 'off'
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| parse_optional(text, parse_size))]
+    local_retain_size: Option<Limit<u64>>,
     /// Accept records of up to this size, 1MiB to 24MiB [default for a new log: 1MiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     max_record_size: Option<u64>,
@@ -133,6 +143,11 @@ impl Settings {
             .fold(self.compaction(), LogOptions::replicas);
         let options =
             (self.max_record_size).map_or(options, |it| options.max_record_size(Some(it)));
+        let options = self.tier.into_iter().fold(options, LogOptions::tier);
+        let options =
+            (self.local_retain_for.into_iter()).fold(options, LogOptions::retain_locally_for);
+        let options =
+            (self.local_retain_size.into_iter()).fold(options, LogOptions::retain_local_size);
         let options = self
             .retain_for
             .into_iter()
@@ -151,6 +166,14 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
             if it.compact.is_none() && it.compaction() != LogOptions::default() {
                 let why = "the compaction settings would have no effect";
                 return Err(Failure::new(Exit::Usage, why).fix("add --compact"));
+            }
+            if it.tier != Some(true)
+                && (it.local_retain_for.is_some() || it.local_retain_size.is_some())
+            {
+                return Err(
+                    Failure::new(Exit::Usage, "the local limits would have no effect")
+                        .fix("add --tier"),
+                );
             }
             let elected = await_leaders(&client, &it.names, global);
             it.flags
@@ -246,6 +269,59 @@ fn compaction_line(log: &LogView) -> Option<String> {
     ))
 }
 
+/// The bytes on one replica, and those in the archive if there are any.
+pub(super) fn size_text<'a>(logs: impl IntoIterator<Item = &'a LogView> + Clone) -> String {
+    let local: Option<u64> = logs.clone().into_iter().map(|it| it.size).sum();
+    match (local.map_or("-".into(), show_size), archived_size(logs)) {
+        (local, 0) => local,
+        (local, size) => format!("{local} local, {} archived", show_size(size)),
+    }
+}
+
+pub(super) fn archived_size<'a>(logs: impl IntoIterator<Item = &'a LogView>) -> u64 {
+    logs.into_iter()
+        .flat_map(|it| it.archived)
+        .map(|it| it.bytes)
+        .sum()
+}
+
+/// Null unless the log is, or was, tiered.
+fn tiering_json(log: &LogView) -> Value {
+    json!(log.tiering.has_been_on().then(|| json!({
+        "on": log.tiering.is_on(),
+        "local_retention": log.tiering.local().map(Retention::from),
+        "archived_bytes": Wide(archived_size([log])),
+        "archived_end_offset": log.archived.map(|it| Wide(it.end)),
+        "local_first_offset": log.archived.map(|it| Wide(it.local_start)),
+    })))
+}
+
+/// The lines for `describe` about compaction, tiering and a restore.
+fn storage_lines(log: &LogView) -> String {
+    let tiering = log.tiering.on.map(|_| match log.tiering.local() {
+        Some(local) => format!(
+            "tiering: on, local retention {}\n",
+            Retention::from(local).text()
+        ),
+        None => "tiering: off\n".into(),
+    });
+    let archived = log.archived.map(|it| {
+        format!(
+            "archived: {} below offset {}; the disks start at offset {}\n",
+            show_size(it.bytes),
+            it.end,
+            it.local_start
+        )
+    });
+    let restoring = (log.is_restoring).then(|| {
+        "restoring: clients wait until 'ringwood backup restore-log' has finished\n".into()
+    });
+    [compaction_line(log), tiering, archived, restoring]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
 fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
     let members: BTreeMap<NodeId, &str> = overview
         .members
@@ -271,9 +347,11 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
         nodes.extend(learners.iter().map(|name| format!(", {name} (learner)")));
         table.add_row([
             log.name.clone(),
-            log.size.map_or("-".into(), show_size),
+            size_text([log]),
             log.shard.to_string(),
             match retention.map_or("-".into(), Retention::text) {
+                text if log.is_restoring => format!("being restored, {text}"),
+                text if log.tiering.is_on() => format!("tiered, {text}"),
                 text if !log.is_compacted() => text,
                 _ if retention == Some(Retention::default()) => "compacted".into(),
                 text => format!("compacted, {text}"),
@@ -281,7 +359,7 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
             replica_count(log),
             nodes,
         ]);
-        logs.push(json!({ "name": log.name, "group": log.group, "shard": log.shard, "size_bytes": log.size.map(Wide), "retention": retention, "compaction": compaction_json(log), "max_record_size_bytes": record_size_max(log), "replicas": voters, "wanted_replicas": log.wanted_replicas, "learners": learners }));
+        logs.push(json!({ "name": log.name, "group": log.group, "shard": log.shard, "size_bytes": log.size.map(Wide), "retention": retention, "compaction": compaction_json(log), "tiering": tiering_json(log), "restoring": log.is_restoring, "max_record_size_bytes": record_size_max(log), "replicas": voters, "wanted_replicas": log.wanted_replicas, "learners": learners }));
     }
     print(
         global,
@@ -316,13 +394,15 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
     refuse_topics(client, [name])?;
     let overview = overview_with_sizes(client).await?;
     let mut survey = connect::survey_with(client, Some(&overview)).await;
+    let placed = overview.logs.iter().find(|log| log.name == name);
+    let is_readable = placed.is_none_or(|it| !it.is_restoring);
     let is_sparse = |log: &&mut Log| log.name == name && client.has_kept_log(name);
     if let Some(log) = survey.logs.iter_mut().find(is_sparse)
         && log.leader.is_some()
+        && is_readable
     {
         log.first_offset = client.start_offset(name).await.ok().map(Wide);
     }
-    let placed = overview.logs.iter().find(|log| log.name == name);
     let Some(log) = survey.logs.iter().find(|log| log.name == name) else {
         return Err(Failure::new(
             Exit::Refused,
@@ -330,7 +410,11 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
         )
         .fix("see 'ringwood log list'"));
     };
-    let open = open_transactions(client, log).await;
+    let open = if is_readable {
+        open_transactions(client, log).await
+    } else {
+        None
+    };
     let number = |it: Option<Wide>| it.map_or("-".into(), |it| it.0.to_string());
     let size = |it: Option<Wide>| it.map_or("unknown".into(), |it| show_size(it.0));
     let mut table = output::table(&["NODE", "ROLE", "STATE", "DURABLE", "LAG", "DISK FREE"]);
@@ -351,7 +435,7 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
         log.size_bytes.map_or("", |_| " on one replica"),
         log.shard,
         log.retention.map_or("-".into(), Retention::text),
-        placed.and_then(compaction_line).unwrap_or_default(),
+        placed.map(storage_lines).unwrap_or_default(),
         (placed.and_then(|it| it.max_record_size)).map_or_else(String::new, |it| format!(
             "max record size: {}\n",
             show_size(it)
@@ -370,6 +454,8 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
     document["schema"] = "ringwood.log/v1".into();
     document["wanted_replicas"] = json!(placed.and_then(|log| log.wanted_replicas));
     document["max_record_size_bytes"] = json!(placed.map(record_size_max));
+    document["tiering"] = placed.map_or(Value::Null, tiering_json);
+    document["restoring"] = placed.is_some_and(|it| it.is_restoring).into();
     document["compaction"] = placed.map_or(Value::Null, compaction_json);
     let show = |it: &OpenTransaction| json!({ "producer": Wide(it.producer), "epoch": it.epoch, "first_offset": Wide(it.first_offset) });
     document["open_transactions"] = open.map_or(Value::Null, |it| it.iter().map(show).collect());

@@ -12,7 +12,7 @@ use super::{Ask, Flags, logs, overview, overview_with_sizes, print};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Wide};
-use crate::cli::units::{parse_age, parse_count, parse_size, show_size};
+use crate::cli::units::{parse_age, parse_count, parse_size};
 use crate::cli::{refusal, signals};
 use crate::remote::connect::{self, catalog_failure};
 use crate::remote::topic::{Partitions, gap_warnings, parse_topic, unknown_topic};
@@ -312,7 +312,7 @@ async fn list(client: &Client, global: &Global) -> Result<Exit, Failure> {
             topic.name.into(),
             topic.partitions.len().to_string(),
             logs::replica_count(topic.partitions[0]),
-            size(&topic).map_or("-".into(), show_size),
+            logs::size_text(topic.partitions.iter().copied()),
         ]);
         summary(&topic)
     });
@@ -326,6 +326,7 @@ fn summary(topic: &Topic<'_>) -> Value {
         "partition_count": topic.partitions.len(),
         "replica_count": topic.partitions[0].voters.len(),
         "size_bytes": size(topic).map(Wide),
+        "archived_bytes": Wide(logs::archived_size(topic.partitions.iter().copied())),
         "settings": topic.settings(),
     })
 }
@@ -360,7 +361,7 @@ async fn describe(
             replicas.join(", "),
             number(first),
             number(end),
-            log.size.map_or("-".into(), show_size),
+            logs::size_text([*log]),
         ]);
         partitions.push(json!({
             "partition": index,
@@ -379,7 +380,7 @@ async fn describe(
         "topic: {name}\npartitions: {}\nreplicas: {}\nsize: {}\nsettings:{}\n",
         partitions.len(),
         logs::replica_count(topic.partitions[0]),
-        size(&topic).map_or("-".into(), show_size),
+        logs::size_text(topic.partitions.iter().copied()),
         if set.is_empty() { " the defaults" } else { "" },
     );
     let line = |(name, value): (&String, &String)| format!("  {name}={}\n", value.escape_debug());

@@ -59,6 +59,7 @@ impl Collector for Scrape {
         self.peers(out)?;
         self.storage(out)?;
         self.upkeep(out)?;
+        self.archive(out)?;
         self.gossip(out)?;
         self.certificates(out)?;
         self.kafka(out)?;
@@ -237,6 +238,21 @@ impl Scrape {
         out.gauge("compaction_failing_logs", "Logs led here whose last attempt did so.", failing.len())
     }
 
+    fn archive(&self, out: &mut Writer<'_>) -> fmt::Result {
+        let (it, logs) = (&self.node.archive, &self.node.shards[0].state.topology.logs);
+        out.gauge("archive_bytes", "Archived records of the logs led here.", it.archived_bytes)?;
+        out.gauge("archive_pending_bytes", "Records of the tiered logs led here that are not archived yet.", it.pending_bytes)?;
+        out.counter("archive_uploaded_bytes", "Bytes written to the archive.", it.uploaded_bytes)?;
+        out.counter("archive_downloaded_bytes", "Bytes read from the archive.", it.downloaded_bytes)?;
+        out.counter("archive_downloads", "Requests that have read from the archive.", it.downloads)?;
+        out.counter("archive_deleted_objects", "Objects deleted from the archive.", it.deleted_objects)?;
+        out.counter("archive_failures", "Uses of the archive that have failed.", it.failures)?;
+        out.gauge("archive_unavailable", "Whether the node cannot use the archive.", u64::from(it.is_failing))?;
+        out.gauge("archive_damaged_logs", "Logs led here with a missing or corrupt object.", it.damaged_logs)?;
+        let restoring = logs.values().filter(|log| log.restoring.is_some() && !log.is_kept());
+        out.gauge("cluster_restoring_logs", "Logs whose clients wait for 'backup restore-log'.", restoring.count())
+    }
+
     fn gossip(&self, out: &mut Writer<'_>) -> fmt::Result {
         let gossip = &self.node.gossip;
         let count = |state| gossip.members.iter().filter(|it| State::from_code(it.state) == Some(state)).count();
@@ -363,6 +379,7 @@ mod tests {
                 level: ringwood_core::topology::Level::LATEST,
                 shard_count: 16,
                 move_rate_limit: None,
+                archive: Some(<_>::default()),
                 nodes: (1..=1_000)
                     .map(|id| (NodeId(id), node(id).into()))
                     .collect(),
@@ -410,6 +427,7 @@ mod tests {
                 ],
                 gossip: Default::default(),
                 disk: Some((1, 2)),
+                archive: <_>::default(),
             },
             kafka: Some(Arc::new(Counters {
                 connections: (0..8).map(|it| (format!("l{it}"), 0.into())).collect(),
@@ -435,6 +453,7 @@ mod tests {
             group: GroupId(id),
             bytes: id.into(),
             is_leader: false,
+            archived: None,
         }));
         let text = scrape.text();
         let series = Vec::from_iter(text.lines().filter(|line| !line.starts_with('#')));

@@ -38,17 +38,11 @@ fn a_backup_does_not_depend_on_what_the_location_has_lost() {
     let delete = |path: &Path| std::fs::remove_file(path).unwrap();
     let truncate = |path: &Path| std::fs::write(path, "x").unwrap();
     type Damage<'a> = &'a dyn Fn(&Path);
-    let damages: [(_, _, Damage<'_>); 5] = [
-        ("manifests", 0, &delete),
-        ("manifests", 1, &delete),
-        ("manifests", 1, &truncate),
-        ("data", 0, &delete),
-        ("data", 2, &truncate),
-    ];
-    for (number, (folder, at, damage)) in damages.into_iter().enumerate() {
+    let damages: [(_, Damage<'_>); 3] = [(0, &delete), (1, &delete), (2, &truncate)];
+    for (number, (at, damage)) in damages.into_iter().enumerate() {
         let location = fleet.dir(&number.to_string());
         copy(&fleet.dir("whole"), &location);
-        let name = &location.list(folder)[at];
+        let name = &location.list("logs")[at];
         damage(&location.join(name));
         fleet.fails(4, &format!("backup verify {number}"), name);
         let create = format!("backup create {number}");

@@ -182,7 +182,7 @@ fn a_backup_outlasts_outages_stalls_slow_links_and_a_rival_run() {
     fleet.run("append a --count 1 --size 1MB");
     let (mut count, mut has_stalled) = (0, false);
     let unreliable = Mock::start(move |request, _| {
-        if request.writes("data") {
+        if request.writes("logs") {
             count += 1;
             match count {
                 1 => Some(Fault::Refuse(503, "SlowDown")),
@@ -197,7 +197,7 @@ fn a_backup_outlasts_outages_stalls_slow_links_and_a_rival_run() {
     });
     // Each upload takes longer than a first attempt may.
     let delay = || Fault::Delay(Duration::from_millis(2100));
-    let slow = Mock::start(move |request, _| request.writes("data").then(delay));
+    let slow = Mock::start(move |request, _| request.writes("logs").then(delay));
     let locked = Mock::start(|request, _| {
         let is_refused = request.writes("") && request.header("x-amz-checksum-").is_none();
         is_refused.then_some(Fault::Refuse(400, "InvalidRequest"))
@@ -213,14 +213,13 @@ fn a_backup_outlasts_outages_stalls_slow_links_and_a_rival_run() {
         None
     });
     std::thread::scope(|scope| {
-        let single = [&unreliable, &slow, &locked, &unconditional].map(|it| (it, 1));
-        for (mock, count) in single.into_iter().chain([(&contested, 2)]) {
+        for mock in [&unreliable, &slow, &locked, &unconditional, &contested] {
             let fleet = &fleet;
             scope.spawn(move || {
                 succeed(&mut mock.backup(fleet, "create", "--timeout 6s"), "");
                 succeed(&mut mock.backup(fleet, "verify", ""), "");
                 let ids = succeed(&mut mock.backup(fleet, "list", ""), "");
-                assert_eq!(ids.lines().count(), count);
+                assert_eq!(ids.lines().count(), 1);
             });
         }
     });

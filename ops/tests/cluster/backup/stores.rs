@@ -11,7 +11,7 @@ use crate::skip::skip;
 use crate::{HANG_TIMEOUT, Served, feed, json, tempdir};
 
 /// A location, and access to its objects behind the program's back.
-pub(super) trait Location {
+pub(crate) trait Location {
     fn url(&self) -> String;
     fn environment(&self) -> Vec<(&'static str, String)>;
     /// The objects' names below a folder, sorted.
@@ -48,13 +48,13 @@ impl Location for PathBuf {
     }
 }
 
-struct S3 {
-    _server: Served,
+pub(crate) struct S3 {
+    pub(crate) server: Served,
     endpoint: String,
 }
 
 impl S3 {
-    fn start(dir: &Path) -> Option<Self> {
+    pub(crate) fn start(dir: &Path) -> Option<Self> {
         let addresses = [(); 4].map(|()| unused_address());
         let host = addresses[0].split_once(':').unwrap().0;
         let mut weed = Command::new("weed");
@@ -79,7 +79,7 @@ impl S3 {
         weed.envs(Self::credentials()).current_dir(dir);
         let server = weed.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let s3 = Self {
-            _server: Served(server.ok()?),
+            server: Served(server.ok()?),
             endpoint,
         };
         eventually("the S3 server stores objects", || {
@@ -158,13 +158,13 @@ fn interrupt_and_corrupt(location: &dyn Location) {
         bytes(&json(&output))
     };
     old.run("append a --count 40 --size 1MB");
-    // Progress is saved after 8 MiB. A run that finishes before it is killed does not count.
+    // The second manifest saves the progress after 8 MiB. A run that finishes before it is killed does not count.
     let mut attempts = (0..).map(|attempt| {
         let count = location.list("manifests").len();
         let mut command = backup(&old, "create", if attempt > 0 { "--full" } else { "" });
         let running = Served(command.stdout(Stdio::null()).spawn().unwrap());
         let started = Instant::now();
-        while location.list("manifests").len() == count {
+        while location.list("manifests").len() <= count + 1 {
             assert!(started.elapsed() < HANG_TIMEOUT, "no progress is saved");
         }
         drop(running);
@@ -182,7 +182,10 @@ fn interrupt_and_corrupt(location: &dyn Location) {
     let voters = format!("--cluster d --node d --voters d={}", unused_address());
     let restore = |fleet: &Fleet| backup(fleet, "restore", &format!("d {voters}"));
     let (object, manifest) = (
-        location.list("data").pop(),
+        location
+            .list("logs")
+            .into_iter()
+            .find(|it| it.contains("-41-")),
         location.list("manifests").pop(),
     );
     let (object, manifest) = (object.unwrap(), manifest.unwrap());

@@ -7,6 +7,7 @@ use std::sync::Mutex;
 
 use ringwood_core::topology::kept_name;
 
+use ringwood_core::archive::OBJECT_SIZE;
 use ringwood_core::client::Isolation;
 
 use super::lock;
@@ -73,10 +74,13 @@ pub(super) fn check_settled(
         .periods
         .iter()
         .all(|it| it.settings.compacts || it.settings.size_limit().is_some());
+    let excess_max = settings
+        .tiering
+        .map_or(COMPACTED_SEGMENT_SIZE, |_| 2 * OBJECT_SIZE as u64);
     if is_limited
         && settings
             .size_limit()
-            .is_some_and(|it| size > it + COMPACTED_SEGMENT_SIZE)
+            .is_some_and(|it| size > it + excess_max)
     {
         return Err(format!("{name} still has {size} bytes"));
     }

@@ -57,6 +57,8 @@ struct Mix {
     upgrade: bool,
     /// Some records span several blocks.
     large: bool,
+    /// Some topics are tiered, and their archive has outages.
+    tiering: bool,
     kills: bool,
     pauses: bool,
     full_disks: bool,
@@ -95,7 +97,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Mix {
-    fn draw(rng: &mut Rng) -> Self {
+    fn draw(rng: &mut Rng, seed: u64) -> Self {
         let mut odds = |percent| rng.u8(..100) < percent;
         let backups = odds(70);
         Self {
@@ -113,6 +115,7 @@ impl Mix {
             pauses: odds(50),
             full_disks: odds(30),
             large: odds(70),
+            tiering: seed % 3 != 2,
         }
     }
 }
@@ -175,7 +178,7 @@ type Actor = fn(&World, Rng);
 /// Returns the history, if the seed fails.
 fn run(seed: u64) -> Result<(), String> {
     let mut rng = Rng::with_seed(seed);
-    let mut mix = Mix::draw(&mut rng);
+    let mut mix = Mix::draw(&mut rng, seed);
     let brokers = Vec::from_iter((0..4).map(|_| unused_address()));
     let mut cluster = Cluster::start(&mut mix, &brokers);
     let world = &World {

@@ -25,12 +25,14 @@ use super::{DURATION, Era, LOGS, TOPICS, World, audit, lock};
 use crate::kafka::placement::{describe, reassign, reassignments};
 use crate::kafka::raw::Raw;
 use crate::nodes::{CURRENT, eventually, unused_address};
+use crate::tiering::Outage;
 use crate::{feed, stderr, tempdir};
 
 enum Fault {
     Killed(String),
     Paused(String),
     Filled(Vec<PathBuf>),
+    Archive(Outage),
 }
 
 /// A backup that has succeeded.
@@ -94,7 +96,14 @@ impl<'a> Operator<'a> {
     }
 
     fn create(&mut self, (topic, logs): (&str, &[&str])) {
-        let settings = Settings::draw(&mut self.rng, self.old_nodes.is_empty());
+        let mut settings = Settings::draw(&mut self.rng, self.old_nodes.is_empty());
+        if self.world.mix.tiering
+            && self.old_nodes.is_empty()
+            && (topic == "b" || self.rng.u8(..3) == 0)
+        {
+            self.set_archive();
+            settings = settings.tiered(&mut self.rng);
+        }
         self.world
             .note(format_args!("create {topic} with {settings:?}"));
         for log in logs {
@@ -113,6 +122,24 @@ impl<'a> Operator<'a> {
         self.run(&format!(
             "topic create {topic} -p {count} --if-not-exists {flags} {segments} -c max.message.bytes={size_max}"
         ));
+    }
+
+    /// A restored cluster uses the same location as the lost one.
+    fn set_archive(&mut self) {
+        self.run(&format!(
+            "cluster set --archive {}/archive",
+            self.home.path().display()
+        ));
+    }
+
+    /// It runs beside a backup.
+    fn prune(&mut self) {
+        self.world.note("prune the backups");
+        let args = format!("backup prune {} --keep 2", self.location());
+        let report = self.cluster.fleet().json(&args);
+        let deleted = report["deleted"].as_array().unwrap();
+        self.backups
+            .retain(|backup| deleted.iter().all(|it| *it != backup.id));
     }
 
     /// Acts for [`DURATION`], and ends without a fault.
@@ -136,7 +163,12 @@ impl<'a> Operator<'a> {
                 3 => self.trim(),
                 4..9 => self.cause_fault(),
                 9..20 if !is_new && began.elapsed() > DURATION / 4 => self.upgrade_node(),
-                9..13 if mix.backups && is_new => self.start_backup(),
+                9..13 if mix.backups && is_new => {
+                    self.start_backup();
+                    if !self.backups.is_empty() {
+                        self.prune();
+                    }
+                }
                 13..15 if !self.backups.is_empty() => self.drill(),
                 15 if mix.recreations => self.recreate_topic(),
                 16 if mix.member_changes && is_new => self.replace_node(),
@@ -173,7 +205,7 @@ impl<'a> Operator<'a> {
     fn cause_fault(&mut self) {
         let (mix, name) = (self.world.mix, self.any_node());
         let fleet = self.cluster.fleet();
-        self.fault = match self.rng.u8(..7) {
+        self.fault = match self.rng.u8(..8) {
             _ if self.fault.is_some() => return,
             0 if mix.kills => {
                 self.world.note("kill and restart all nodes");
@@ -190,11 +222,17 @@ impl<'a> Operator<'a> {
                 fleet.signal(&name, Signal::STOP);
                 Some(Fault::Paused(name))
             }
-            5.. if !self.cluster.nodes.disks.is_empty() => {
+            5..7 if !self.cluster.nodes.disks.is_empty() => {
                 let count = self.rng.usize(1..=3);
                 self.world.note(format_args!("fill {count} disks"));
                 let disks = self.rng.choose_multiple(&self.cluster.nodes.disks, count);
                 Some(Fault::Filled(disks.iter().map(|it| it.fill()).collect()))
+            }
+            _ if self.home.path().join("archive").is_dir() => {
+                self.world.note("take the archive away");
+                Some(Fault::Archive(Outage::of(
+                    &self.home.path().join("archive"),
+                )))
             }
             _ => None,
         };
@@ -206,6 +244,7 @@ impl<'a> Operator<'a> {
         };
         self.world.note("end the fault");
         match fault {
+            Fault::Archive(outage) => drop(outage),
             Fault::Killed(name) => self.serve(&name),
             Fault::Paused(name) => self.cluster.fleet().signal(&name, Signal::CONT),
             Fault::Filled(files) => files
@@ -423,8 +462,14 @@ impl<'a> Operator<'a> {
             backup.id,
             addresses.len()
         ));
-        let (args, restored_at) = (format!("--id {} --shards 1", backup.id), Instant::now());
+        // One topic comes back through the running cluster.
+        let ((topic, _), id) = (pick(&mut self.rng, &TOPICS), &backup.id);
+        let (args, restored_at) = (
+            format!("--id {id} --shards 1 --defer {topic}"),
+            Instant::now(),
+        );
         let mut cluster = Cluster::restore(location, addresses, &args, brokers);
+        (cluster.fleet()).run(&format!("backup restore-log {location} {topic} --id {id}"));
         let session = Session::connect(cluster.fleet().endpoints(), Era::default()).unwrap();
         lock(reference).restore(backup.time.clone(), restored_at, &backup.ends);
         let access = self.access.check(cluster.fleet(), backup.time.clone());
@@ -470,6 +515,9 @@ impl<'a> Operator<'a> {
         let (cluster, _, access) =
             self.restore(&location, &addresses, &world.brokers, &world.reference);
         (*self.cluster, self.access) = (cluster, access);
+        if world.mix.tiering {
+            self.set_archive();
+        }
         self.backups.clear();
         let end = world.reference().log(LOGS[0]).restored_end;
         let group_end = end.min(*lock(&world.group_end));

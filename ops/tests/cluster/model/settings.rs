@@ -19,6 +19,8 @@ pub(super) struct Settings {
     pub(super) lag_max: Option<u64>,
     pub(super) tombstone_age: u64,
     dirty_percent: u8,
+    /// The local limits of a tiered topic, in bytes and milliseconds, and whether its uploads are paused.
+    pub(super) tiering: Option<(i64, i64, bool)>,
 }
 
 /// Settings, and the time until which a node may have acted on them.
@@ -43,7 +45,16 @@ impl Settings {
             lag_max: pick(rng, &[None, Some(lag_min + 1)]),
             tombstone_age: pick(rng, &[0, 5000, 3_600_000]),
             dirty_percent: pick(rng, &[1, 50]),
+            tiering: None,
         }
+    }
+
+    /// Tiering removes no record, and rules out compaction.
+    pub(super) fn tiered(mut self, rng: &mut Rng) -> Self {
+        let (bytes, millis) = pick(rng, &[(0, -2), (200_000, -2), (-2, 0), (200_000, 2000)]);
+        self.tiering = Some((bytes, millis, self.tiering.is_some() && rng.u8(..5) == 0));
+        (self.compacts, self.deletes) = (false, true);
+        self
     }
 
     /// Draws one aspect again.
@@ -56,7 +67,7 @@ impl Settings {
             3 => (self.lag_min, self.lag_max) = (new.lag_min, new.lag_max),
             _ => self.tombstone_age = new.tombstone_age,
         }
-        self
+        self.tiering.map_or(self, |_| self.tiered(rng))
     }
 
     pub(super) fn age_limit(&self) -> Option<u64> {
@@ -72,8 +83,14 @@ impl Settings {
         let policy = [(self.compacts, "compact"), (self.deletes, "delete")];
         let policy = Vec::from_iter(policy.iter().filter(|it| it.0).map(|it| it.1));
         let limit = |it: Option<u64>| it.map_or(-1, u64::cast_signed);
+        let tiering = self.tiering.map_or(String::new(), |(bytes, millis, is_paused)| {
+            format!(
+                "-c remote.storage.enable=true -c local.retention.bytes={bytes} -c local.retention.ms={millis} \
+                 -c remote.log.copy.disable={is_paused}"
+            )
+        });
         format!(
-            "-c cleanup.policy={} -c retention.ms={} -c retention.bytes={} -c min.compaction.lag.ms={} \
+            "{tiering} -c cleanup.policy={} -c retention.ms={} -c retention.bytes={} -c min.compaction.lag.ms={} \
              -c max.compaction.lag.ms={} -c delete.retention.ms={} -c min.cleanable.dirty.ratio={}",
             policy.join(","),
             limit(self.age),

@@ -1,6 +1,7 @@
 //! One log's replica: the state that several components read. It changes only through the methods
 //! in `changes`.
 
+mod archive;
 mod changes;
 pub(super) mod extent;
 mod size;

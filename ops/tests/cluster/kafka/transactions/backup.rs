@@ -63,7 +63,7 @@ fn all_logs_are_cut_again_if_a_trim_overtakes_one_with_transactions() {
     brokers.fleet.run("append a --count 9 --size 1MB");
     let ((uploading, uploads), (resume, resumed)) = (mpsc::channel(), mpsc::channel::<()>());
     let store = Mock::start(move |request, _| {
-        if request.writes("data") && uploading.send(()).is_ok() {
+        if request.writes("logs/1/") && uploading.send(()).is_ok() {
             let _ = resumed.recv();
         }
         None

@@ -1,0 +1,273 @@
+//! What the leader of a tiered log does in the store: it uploads objects, finds those that have expired,
+//! and deletes them. The shard commits each result, and frees the disks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::{Archived, Builder, Chain, Error, Head, Link, Name, Objects, Writer};
+use crate::id::GroupId;
+use crate::topology::{Log, Retention};
+
+/// Records wait this many seconds for an object to fill, or this part of the log's age limit.
+const WAIT_MAX: u64 = 3600;
+const WAIT_PART: u64 = 8;
+/// After a failure or an election, an upload may still arrive. The seconds between listings then grow
+/// from the first number to the second.
+const SWEEP_PAUSE_MIN: u64 = 2;
+const SWEEP_PAUSE_MAX: u64 = 3600;
+/// A log is listed at most this many objects per second.
+const LISTED_RATE_MAX: u64 = 100;
+
+/// The committed state of a log, as its leader has it.
+#[derive(Clone, Debug)]
+pub struct Tier {
+    pub group: GroupId,
+    pub log: Arc<Log>,
+    /// See [`era_of`](crate::topology::era_of).
+    pub era: u64,
+    pub archived: Option<Archived>,
+    /// The offsets that are only on the disks, and about their bytes.
+    pub pending: std::ops::Range<u64>,
+    pub pending_size: u64,
+    /// The local limit would remove some of them.
+    pub is_urgent: bool,
+}
+
+/// A change that the archiver asks its shard to commit. The shard ignores one that is out of date.
+#[derive(Clone, Copy, Debug)]
+pub enum Offer {
+    /// The last object is in the store.
+    Object(Head),
+    /// Under these limits, the objects before this offset and position have expired.
+    Expired {
+        limits: Retention,
+        start: u64,
+        position: u64,
+    },
+}
+
+/// A log on its leader, and its folder in the store.
+#[expect(async_fn_in_trait, reason = "callers know the implementation")]
+pub trait Host: Objects {
+    /// Seconds since 1970.
+    fn now(&self) -> u64;
+
+    fn random(&self) -> u64;
+
+    /// Adds committed blocks until the object is full or reaches `end`. Returns false if a trim came first.
+    async fn fill(&self, builder: &mut Builder, end: u64) -> Result<bool, Self::Cause>;
+
+    async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), Self::Cause>;
+
+    async fn list(&self) -> Result<Vec<String>, Self::Cause>;
+
+    async fn delete(&self, name: &str) -> Result<(), Self::Cause>;
+
+    /// Fails unless the store's newest claim is this cluster's.
+    async fn check_claim(&self) -> Result<(), Self::Cause>;
+
+    fn offer(&self, offer: Offer);
+}
+
+/// The archiver of one log. Dropping it, or a step in progress, loses nothing.
+#[derive(Debug, Default)]
+pub struct Archiver {
+    object_size: usize,
+    /// When it first saw records that are not uploaded.
+    waiting_since: Option<u64>,
+    /// An object that is in the store, and is not known to be committed.
+    uploaded: Option<Head>,
+    /// The oldest object that had not expired, and the limits then.
+    oldest: Option<(Link, Retention)>,
+    /// The log's position at the last sweep.
+    swept_position: u64,
+    /// An object was listed whose number may still be committed.
+    undecided: Option<u64>,
+    sweep_not_before: u64,
+    sweep_due: u64,
+    sweep_pause: u64,
+}
+
+type Outcome<H> = Result<(), Error<<H as Objects>::Cause>>;
+
+impl Tier {
+    fn limits(&self) -> Retention {
+        let limits = self.log.retention.filter(|_| self.log.restoring.is_none());
+        limits.unwrap_or_default()
+    }
+
+    fn last(&self) -> Option<Link> {
+        self.archived.map(|it| it.head.last)
+    }
+
+    /// The size limit counts only archived bytes, which are exact.
+    fn has_expired(&self, archived: &Archived, link: &Link, now: u64) -> bool {
+        let later_size = (archived.head.last.next_position()).saturating_sub(link.next_position());
+        // Both times are whole seconds, so the true age may be almost one less.
+        link.end <= archived.start
+            || (self.limits().seconds).is_some_and(|max| now.saturating_sub(link.time) > max)
+            || self.limits().bytes.is_some_and(|min| later_size >= min)
+    }
+}
+
+impl Archiver {
+    #[must_use]
+    pub fn new(object_size: usize) -> Self {
+        Self {
+            object_size,
+            ..Self::default()
+        }
+    }
+
+    /// Whether a step has work. Call it about once a second.
+    pub fn is_due(&mut self, tier: &Tier, now: u64) -> bool {
+        self.wants_upload(tier, now) || self.wants_expiry(tier, now) || self.wants_sweep(tier, now)
+    }
+
+    /// Does the work that is due. One kind that fails does not stop the others.
+    pub async fn step<H: Host>(&mut self, host: &H, tier: &Tier) -> Outcome<H> {
+        let (now, mut result) = (host.now(), Ok(()));
+        if self.wants_upload(tier, now) {
+            result = self.upload(host, tier).await;
+            if result.is_err() {
+                (self.sweep_pause, self.sweep_due) = (0, host.now() + SWEEP_PAUSE_MIN);
+            }
+        }
+        if let Some(archived) = tier.archived.filter(|_| self.wants_expiry(tier, now)) {
+            result = result.and(self.expire(host, tier, archived).await);
+        }
+        if self.wants_sweep(tier, now) {
+            result = result.and(self.sweep(host, tier).await);
+        }
+        result
+    }
+
+    fn wants_upload(&mut self, tier: &Tier, now: u64) -> bool {
+        let is_decided =
+            |it: &mut Head| it.previous != tier.last() || it.last.end <= tier.pending.start;
+        if let Some(head) = self.uploaded.take_if(is_decided)
+            && Some(head.last) != tier.last()
+        {
+            self.sweep_due = now;
+        }
+        if tier.pending.is_empty() || !tier.log.tiering.is_on() {
+            self.waiting_since = None;
+            return self.uploaded.is_some();
+        }
+        let waited = now.saturating_sub(*self.waiting_since.get_or_insert(now));
+        self.uploaded.is_some()
+            || tier.is_urgent
+            || tier.pending_size >= self.object_size as u64
+            || waited > (tier.limits().seconds).map_or(WAIT_MAX, |it| WAIT_MAX.min(it / WAIT_PART))
+    }
+
+    async fn upload<H: Host>(&mut self, host: &H, tier: &Tier) -> Outcome<H> {
+        if self.uploaded.is_none() {
+            host.check_claim().await?;
+            let mut writer = match tier.archived {
+                Some(it) => Chain::new(host, it.head, it.start).writer().await?,
+                None => Writer::default(),
+            };
+            let mut builder = Builder::new(tier.pending.start, self.object_size);
+            if !host.fill(&mut builder, tier.pending.end).await? {
+                return Ok(());
+            }
+            let (bytes, head) = writer.finish(builder, tier.era, host.random(), host.now());
+            host.put(&head.last.name(), bytes).await?;
+            // A directory may have been unmounted meanwhile.
+            host.check_claim().await?;
+            (self.uploaded, self.waiting_since) = (Some(head), None);
+        }
+        self.uploaded
+            .into_iter()
+            .for_each(|it| host.offer(Offer::Object(it)));
+        Ok(())
+    }
+
+    fn wants_expiry(&self, tier: &Tier, now: u64) -> bool {
+        tier.archived.filter(|it| it.size() > 0).is_some_and(|it| {
+            self.oldest.is_none_or(|(oldest, limits)| {
+                (oldest.position, limits) != (it.position, tier.limits())
+                    || tier.has_expired(&it, &oldest, now)
+            })
+        })
+    }
+
+    async fn expire<H: Host>(&mut self, host: &H, tier: &Tier, it: Archived) -> Outcome<H> {
+        let (chain, now, limits) = (
+            Chain::new(host, it.head, it.start),
+            host.now(),
+            tier.limits(),
+        );
+        let oldest = chain.find(|link| !tier.has_expired(&it, link, now)).await?;
+        let (start, position) = match oldest {
+            Some(link) => (link.first, link.position),
+            None => (it.head.last.end, it.head.last.next_position()),
+        };
+        host.offer(Offer::Expired {
+            limits,
+            start,
+            position,
+        });
+        self.oldest = oldest.map(|link| (link, limits));
+        Ok(())
+    }
+
+    fn wants_sweep(&self, tier: &Tier, now: u64) -> bool {
+        let has_garbage = tier.archived.is_some_and(|it| {
+            it.position > self.swept_position
+                || self
+                    .undecided
+                    .is_some_and(|number| number <= it.head.last.number)
+        });
+        now >= self.sweep_not_before && (has_garbage || now >= self.sweep_due)
+    }
+
+    /// Deletes the objects that are not needed, and reports one that is missing.
+    async fn sweep<H: Host>(&mut self, host: &H, tier: &Tier) -> Outcome<H> {
+        let names = host.list().await?;
+        let start = tier.archived.map_or(tier.pending.start, |it| it.start);
+        let links = match tier.archived {
+            Some(it) => Chain::new(host, it.head, start).all().await?,
+            None => Vec::new(),
+        };
+        let mut missing = BTreeMap::from_iter(links.iter().map(|it| (it.number, it)));
+        let (mut unlinked, mut dead) = (Vec::new(), Vec::new());
+        for (text, name) in names.iter().filter_map(|it| Some((it, Name::parse(it)?))) {
+            match missing
+                .get(&name.number)
+                .is_some_and(|it| it.name() == *text)
+            {
+                true => drop(missing.remove(&name.number)),
+                false => unlinked.push((text, name)),
+            }
+        }
+        self.undecided = None;
+        for (text, name) in unlinked {
+            let is_decided = tier.last().is_some_and(|it| name.number <= it.number);
+            // Objects of an earlier era may be the last copy of records that a recovery has lost.
+            if name.end <= start && name.origin <= tier.era
+                || is_decided && name.origin == tier.era && !missing.contains_key(&name.number)
+            {
+                dead.push(text);
+            } else if !is_decided && self.uploaded.is_none_or(|it| it.last.name() != *text) {
+                self.undecided = self.undecided.max(Some(name.number));
+            }
+        }
+        if !dead.is_empty() || !missing.is_empty() {
+            host.check_claim().await?;
+        }
+        for name in dead {
+            host.delete(name).await?;
+        }
+        self.sweep_not_before = host.now() + names.len() as u64 / LISTED_RATE_MAX;
+        self.swept_position = tier.archived.map_or(0, |it| it.position);
+        if host.now() >= self.sweep_due {
+            self.sweep_pause = (4 * self.sweep_pause).clamp(SWEEP_PAUSE_MIN, SWEEP_PAUSE_MAX);
+            self.sweep_due = host.now() + self.sweep_pause;
+        }
+        missing
+            .pop_first()
+            .map_or(Ok(()), |(_, link)| Err(Error::Damaged(*link)))
+    }
+}

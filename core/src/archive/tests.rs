@@ -1,0 +1,133 @@
+//! The format of objects, and their links. `tests/it/shard/tiering.rs` runs the archiver with real shards.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::task::{Context, Poll, Waker};
+
+use super::object::{Footer, SERIES_LENGTH};
+use super::*;
+use crate::log::block::Block;
+use crate::log::block::message::Message;
+use crate::log::test_rng::Rng;
+
+#[derive(Default)]
+struct Store {
+    objects: BTreeMap<u64, Bytes>,
+    read_count: Cell<usize>,
+}
+
+impl Objects for Store {
+    type Cause = ();
+
+    async fn read(&self, link: &Link, range: Range<u64>) -> Result<Bytes, ()> {
+        self.read_count.update(|it| it + 1);
+        let object = self.objects.get(&link.number);
+        Ok(object.map_or_else(Bytes::new, |it| {
+            it.slice(range.start as usize..range.end as usize)
+        }))
+    }
+}
+
+fn finish<T>(future: impl Future<Output = T>) -> T {
+    match std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => result,
+        Poll::Pending => unreachable!(),
+    }
+}
+
+/// Object n is this one block of two records.
+fn block(number: u64) -> Bytes {
+    closing_blocks(2 * number, Some(["a", "b"].map(Message::new)), &[], &[]).remove(0)
+}
+
+fn extend(store: &mut Store, head: Option<Head>, start: u64) -> Head {
+    let writer = head.map(|it| finish(Chain::new(store, it, start).writer()).unwrap());
+    let number = head.map_or(0, |it| it.last.number + 1);
+    let mut builder = Builder::new(2 * number, 1);
+    builder.push(&Block::check(&block(number)).unwrap());
+    let (bytes, head) = writer.unwrap_or_default().finish(builder, 3, 0xab, 9);
+    store.objects.insert(number, bytes.into());
+    head
+}
+
+#[test]
+fn any_record_takes_at_most_four_requests_and_a_lost_object_hides_no_other() {
+    for lost in [u64::MAX, 0, 5, 126, 127, 128, 254, 255, 256, 257] {
+        let (mut store, mut head, mut rng) = (Store::default(), None, Rng::new(lost));
+        let start = if lost % 2 == 0 { 0 } else { 3 };
+        for count in 1..=3 * SERIES_LENGTH + 3 {
+            head = Some(extend(&mut store, head, start.min(2 * count - 2)));
+            store
+                .objects
+                .retain(|it, _| *it != lost && *it >= start / 2);
+            let chain = Chain::new(&store, head.unwrap(), start);
+            let all = finish(chain.all()).unwrap();
+            assert!(all.iter().map(|it| it.number).eq(start / 2..count));
+            for link in all.iter().filter(|_| rng.below(count) < 4) {
+                store.read_count.set(0);
+                let read = finish(chain.read(Want::Offset(link.end - 1), 1));
+                match link.number == lost {
+                    true => assert_eq!(read, Err(Error::Damaged(*link))),
+                    false => assert_eq!(read, Ok(block(link.number))),
+                }
+                assert!(store.read_count.get() <= 4 + usize::from(lost < count) * 2);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_layout_is_stable_and_every_changed_bit_is_reported() {
+    let mut store = Store::default();
+    let first = extend(&mut store, None, 0);
+    let head = extend(&mut store, Some(first), 0);
+    let (link, object) = (head.last, store.objects[&1].clone());
+    assert_eq!(link.name(), "0000000001-4-3-00000000000000ab");
+    let mut footer = b"RWA\x01\x01\0\0\0\x70\0\0\0".to_vec();
+    footer.extend(crate::frame::sum::crc32c(&block(1)).to_le_bytes());
+    footer.extend([4, 1].into_iter().flat_map(u64::to_le_bytes));
+    first.last.encode(&mut footer);
+    assert_eq!(object, [&block(1)[..], &footer].concat());
+    for bit in 0..object.len() * 8 {
+        let mut changed = object.to_vec();
+        changed[bit / 8] ^= 1 << (bit % 8);
+        let is_same = Footer::decode(&changed[link.size as usize..]) == Footer::decode(&footer);
+        assert_eq!(is_same, bit / 8 < link.size as usize);
+        store.objects.insert(1, changed.into());
+        assert_eq!(link.blocks_of(&store.objects[&1]), None);
+        let read = finish(Chain::new(&store, head, 0).read(Want::Offset(2), 1));
+        assert_eq!(read, Err(Error::Damaged(link)));
+    }
+}
+
+#[test]
+fn only_names_of_objects_are_recognised() {
+    let mut rng = Rng::new(1);
+    for _ in 0..1000 {
+        let [number, end, origin, id] = [(); 4].map(|()| rng.below(u64::MAX) >> rng.below(64));
+        let link = Link {
+            number,
+            end,
+            origin,
+            id,
+            ..Link::default()
+        };
+        let (mut text, name) = (
+            link.name(),
+            Some(Name {
+                number,
+                end,
+                origin,
+            }),
+        );
+        assert_eq!(
+            (Name::parse(&text), Name::parse(&format!("{text}#1"))),
+            (name, name)
+        );
+        text.insert(
+            rng.below(text.len() as u64) as usize,
+            ['x', '-', '/', 'é'][rng.below(4) as usize],
+        );
+        assert_eq!(Name::parse(&text), None, "{text}");
+    }
+}

@@ -1,0 +1,99 @@
+//! Fetches of records that are no longer on the disks. They are trimmed, or in the [archive](crate::archive).
+
+use bytes::Bytes;
+
+use super::Requests;
+use crate::InlineVec;
+use crate::archive::{Archived, Want};
+use crate::frame::client::FetchReply;
+use crate::frame::code::FetchOutcome;
+use crate::frame::v2::fetch::{Isolation, UNAVAILABLE_RETRY_US};
+use crate::id::GroupId;
+use crate::shard::common::Slot;
+use crate::shard::reader::FetchRequest;
+
+/// A fetch that needs blocks from the archive.
+#[derive(Debug)]
+pub struct ColdRead {
+    pub group: GroupId,
+    pub archived: Archived,
+    pub want: Want,
+    pub size_max: u32,
+    request: FetchRequest,
+}
+
+#[derive(Debug)]
+pub enum ColdResult {
+    /// What [`Chain::read`](crate::archive::Chain::read) has returned.
+    Blocks(Bytes),
+    Damaged,
+    /// The store has not answered yet.
+    Unavailable,
+}
+
+impl Requests<'_> {
+    /// Serves a fetch that starts below this replica's trims.
+    pub(super) fn fetch_cold(&mut self, slot: Slot, request: FetchRequest) {
+        let group = &self.replicas.groups[slot];
+        let want = match request.isolation {
+            Isolation::Fragment => Want::Fragment(request.from.0),
+            _ => Want::Offset(request.from.0),
+        };
+        // A replica that is catching up may not know yet that the log is tiered.
+        let may_lag = group.log().tiering.has_been_on()
+            || self.cx.topology.archive.is_some()
+                && group.first_commit_heard() > Some(group.raft().commit());
+        let outcome = match group.archived().copied() {
+            Some(it) if want.is_reached(it.start, 0) => FetchOutcome::Trimmed,
+            Some(archived) if want.is_reached(archived.head.last.end, archived.head.last.index) => {
+                return self.requests.cold_reads.push_back(ColdRead {
+                    group: group.id(),
+                    archived,
+                    want,
+                    size_max: request.size_max,
+                    request,
+                });
+            }
+            None if group.is_established() || !may_lag => FetchOutcome::Trimmed,
+            _ if !group.raft().is_leader() => FetchOutcome::NotLeader,
+            _ if !group.is_established() => FetchOutcome::Busy,
+            _ if request.isolation == Isolation::Fragment => FetchOutcome::Trimmed,
+            // A recovery has continued from a replica that lacked the block which archived them.
+            _ => FetchOutcome::Damaged,
+        };
+        self.reply_fetch(slot, &request, outcome);
+    }
+
+    pub(crate) fn on_cold_read(&mut self, read: &ColdRead, result: ColdResult) {
+        // The client repeats a request that is not answered.
+        let Some(slot) = self.replicas.active_slot(read.group) else {
+            return;
+        };
+        let (group, request) = (&self.replicas.groups[slot], &read.request);
+        let outcome = match result {
+            _ if read.want.is_reached(group.start().0, 0) => FetchOutcome::Trimmed,
+            ColdResult::Unavailable => return self.reply_unavailable(slot, request),
+            ColdResult::Blocks(_) if self.is_read_budget_spent() => FetchOutcome::Busy,
+            ColdResult::Blocks(it) if !it.is_empty() => {
+                return self.reply_blocks(slot, request, InlineVec::from_iter([it]));
+            }
+            ColdResult::Blocks(_) if request.isolation == Isolation::Fragment => {
+                FetchOutcome::Trimmed
+            }
+            // An object on the way may have expired meanwhile, which a follower may not know yet.
+            _ if !group.raft().is_leader() => FetchOutcome::NotLeader,
+            _ if group.start().0 > read.archived.start => FetchOutcome::Busy,
+            _ => FetchOutcome::Damaged,
+        };
+        self.reply_fetch(slot, request, outcome);
+    }
+
+    /// Tells the client to retry, because the records have yet to come from the archive or a backup.
+    pub(super) fn reply_unavailable(&mut self, slot: Slot, request: &FetchRequest) {
+        let reply = FetchReply {
+            retry_after_us: UNAVAILABLE_RETRY_US,
+            ..self.fetch_reply(slot, request, FetchOutcome::Busy)
+        };
+        self.cx.reply(request.connection, &reply);
+    }
+}

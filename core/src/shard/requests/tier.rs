@@ -1,0 +1,109 @@
+//! Commits the changes of a tiered log: a new object, a new start, and the trims that free the disks.
+//!
+//! Like trims they may use the journal's reserve, so that an upload can free a full disk. They therefore go
+//! one at a time, and the others wait here.
+
+use super::expiry::Expiry;
+use super::{Requests, RequestsState};
+use crate::archive::{Archived, Head, Offer};
+use crate::frame::code::TrimOutcome;
+use crate::id::{GroupId, Index, Offset};
+use crate::log::state::log_state::Change;
+use crate::shard::common::Slot;
+use crate::topology::Retention;
+
+#[derive(Debug, Default)]
+pub(super) struct TierWork {
+    /// The starts that the last check of the total and of the local limits has asked for.
+    pub(super) start: Offset,
+    pub(super) local_start: Offset,
+    pub(super) local_expiry: Expiry,
+    object: Option<Head>,
+    expired: Option<(Retention, u64, u64)>,
+}
+
+impl RequestsState {
+    pub(crate) fn wanted_local_start(&self, slot: Slot) -> Offset {
+        self.logs[slot]
+            .tier
+            .as_ref()
+            .map_or(Offset(0), |it| it.local_start)
+    }
+}
+
+impl Requests<'_> {
+    pub(crate) fn on_offer(&mut self, group: GroupId, offer: Offer) {
+        let Some(slot) = self.replicas.active_slot(group) else {
+            return;
+        };
+        let work = self.requests.logs[slot].tier.get_or_insert_default();
+        match offer {
+            Offer::Object(head) => work.object = Some(head),
+            Offer::Expired {
+                limits,
+                start,
+                position,
+            } => work.expired = Some((limits, start, position)),
+        }
+        self.advance_tier(slot);
+    }
+
+    /// Proposes the next change, unless it has to wait.
+    pub(super) fn advance_tier(&mut self, slot: Slot) {
+        if self.requests.logs[slot].tier.is_none()
+            || self.check_trim(slot).is_err()
+            || self.has_active_upload(slot)
+        {
+            return;
+        }
+        let group = &self.replicas.groups[slot];
+        let work = self.requests.logs[slot]
+            .tier
+            .as_mut()
+            .expect("checked above");
+        work.start = work.start.min(group.end_offset());
+        let (old, start) = (group.archived().copied(), group.start().0);
+        // Only committed objects let records go. The trim comes first, so that new objects cannot starve it.
+        let local_start = match old {
+            Some(it) => work.local_start.0.clamp(it.start, it.end()),
+            None => work.start.0,
+        };
+        if local_start > group.trims().start().0 {
+            _ = self.put_trim(slot, Offset(local_start));
+            return;
+        }
+        let continues = |it: &Head| {
+            it.previous == old.map(|old| old.head.last)
+                && (it.last.first..it.last.end).contains(&old.map_or(start, |old| old.end()))
+        };
+        let Some(head) = work
+            .object
+            .take()
+            .filter(continues)
+            .or(old.map(|it| it.head))
+        else {
+            return;
+        };
+        let is_current = |it: &(Retention, u64, u64)| {
+            [Some(<_>::default()), group.log().retention].contains(&Some(it.0))
+        };
+        let (_, expired, position) = work.expired.take().filter(is_current).unwrap_or_default();
+        let new = Archived {
+            start: start.max(work.start.0).max(expired),
+            position: position.max(old.map_or(0, |it| it.position)),
+            head,
+        };
+        if Some(new) != old {
+            // If the journal is full, the archiver repeats its offers.
+            _ = self.put_archived(slot, new);
+        }
+    }
+
+    pub(super) fn put_archived(&mut self, slot: Slot, it: Archived) -> Result<Index, TrimOutcome> {
+        self.replicas().close_block();
+        let entry = self
+            .replicas()
+            .put_change(slot, Change::Archived(it.into()));
+        Ok(self.replicas.groups[slot].propose(entry.ok_or(TrimOutcome::Busy)?))
+    }
+}

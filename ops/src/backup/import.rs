@@ -1,0 +1,223 @@
+//! Restores a log or a topic into a running cluster.
+//!
+//! The new logs are marked as being restored, so that their clients wait. All marks go in one change, once
+//! every log is complete. A repeated run continues marked logs at their ends.
+
+use std::pin::pin;
+
+use futures_util::TryStreamExt;
+use ringwood_core::archive::{Import, closing_blocks};
+use ringwood_core::catalog::{Change, LogOptions, MemberState};
+use ringwood_core::compaction::Restoration;
+use ringwood_core::id::GroupId;
+use ringwood_core::log::block::Block;
+use ringwood_core::topology::{KAFKA_GROUPS_LOG, Log};
+use ringwood_kafka::topic::{check_topic, log_name, partition_of};
+use ringwood_net::client::{CatalogError, Client};
+
+use super::read::{Backup, blocks};
+use crate::cli::exit::{Exit, Failure};
+use crate::remote::connect::catalog_failure;
+
+/// The offsets below a log's start that one step skips.
+const SKIPPED_COUNT_MAX: u64 = 1 << 30;
+
+/// A log of the backup, and its name in the cluster.
+pub(crate) struct Target<'a> {
+    pub(crate) group: GroupId,
+    pub(crate) name: String,
+    log: &'a Log,
+}
+
+/// The log with this name, or else the partitions of that topic.
+pub(crate) fn select<'a>(
+    backup: &'a Backup,
+    name: &str,
+    new_name: &str,
+) -> Result<Vec<Target<'a>>, Failure> {
+    if [name, new_name].contains(&KAFKA_GROUPS_LOG) {
+        let cause = format!("{KAFKA_GROUPS_LOG} can be restored only with its cluster");
+        return Err(Failure::new(Exit::Refused, cause).fix("use 'ringwood backup restore'"));
+    }
+    let find = |old: &str, name: String| {
+        let mut logs = backup.catalog.topology().logs.iter();
+        logs.find(|(_, log)| log.name == old)
+            .map(|(&group, log)| Target { group, name, log })
+    };
+    if let Some(target) = find(name, new_name.into()) {
+        return Ok(vec![target]);
+    }
+    let targets =
+        Vec::from_iter((0..).map_while(|it| find(&log_name(name, it), log_name(new_name, it))));
+    if targets.is_empty() {
+        let cause = format!(
+            "backup {} has no log or topic {name}",
+            backup.manifest.name()
+        );
+        return Err(Failure::new(Exit::Refused, cause)
+            .fix("choose an earlier one with --id; see 'ringwood backup list'"));
+    }
+    check_topic(new_name).map_err(|it| Failure::new(Exit::Usage, it))?;
+    Ok(targets)
+}
+
+/// Returns the bytes that it has sent.
+pub(crate) async fn restore(
+    client: &Client,
+    backup: &Backup,
+    targets: &[Target<'_>],
+    warnings: &mut Vec<String>,
+) -> Result<u64, Failure> {
+    let mut groups = targets
+        .iter()
+        .flat_map(|it| it.log.kept.into_iter().chain([it.group]));
+    groups.try_for_each(|it| backup.check(it))?;
+    let source = backup.source(targets[0].group);
+    let has_archive = create(client, targets, source).await?;
+    if !has_archive && targets.iter().any(|it| it.log.tiering.is_on()) {
+        warnings.push("the cluster has no archive, so all records stay on the disks".into());
+    }
+    let alter = async |targets: &[Target<'_>], options| {
+        let names = targets.iter().map(|it| it.name.clone()).collect();
+        client
+            .apply(&Change::AlterLogs(names, options))
+            .await
+            .map_err(unfinished)
+    };
+    let settings = |it: &Target<'_>| (LogOptions::like(it.log), it.log.kept.is_some());
+    for alike in targets.chunk_by(|a, b| settings(a) == settings(b)) {
+        let ((options, has_kept), log) = (settings(&alike[0]), alike[0].log);
+        alter(
+            alike,
+            options
+                .compact(has_kept)
+                .tier(has_archive && log.tiering.is_on()),
+        )
+        .await?;
+        if has_kept && !log.compaction.is_on() {
+            alter(alike, LogOptions::default().compact(false)).await?;
+        }
+    }
+    let (catalog, mut size) = (client.catalog().await.map_err(unfinished)?, 0);
+    for it in targets {
+        let found = catalog
+            .topology()
+            .logs
+            .iter()
+            .find(|(_, log)| log.name == it.name);
+        let deleted = || Failure::new(Exit::Refused, format!("{} was deleted meanwhile", it.name));
+        let (&group, log) = found.ok_or_else(deleted)?;
+        for (from, to) in it
+            .log
+            .kept
+            .zip(log.kept)
+            .into_iter()
+            .chain([(it.group, group)])
+        {
+            size += copy(client, backup, from, to, source).await?;
+        }
+    }
+    alter(targets, LogOptions::default().restoring(None)).await?;
+    Ok(size)
+}
+
+fn unfinished(error: CatalogError) -> Failure {
+    catalog_failure(error).fix("check 'ringwood status', then repeat the command with the same --id, which continues the restore")
+}
+
+/// Creates the logs, unless an earlier run has. Returns whether the cluster has an archive.
+async fn create(client: &Client, targets: &[Target<'_>], source: u64) -> Result<bool, Failure> {
+    let catalog = client.catalog().await.map_err(catalog_failure)?;
+    let (topology, first) = (catalog.topology(), targets[0].log);
+    let mut names = Vec::from_iter(targets.iter().map(|it| it.name.clone()));
+    // A log with the next number would become a partition of the topic.
+    let topic = partition_of(&names[0]).filter(|_| names.len() > 1);
+    let next = topic.map(|(topic, _)| log_name(topic, names.len() as i32));
+    for log in topology.logs.values() {
+        if log.restoring == Some(source) {
+            names.retain(|it| *it != log.name);
+        } else if names.iter().chain(&next).any(|it| *it == log.name) {
+            let (cause, fix) = match log.restoring {
+                Some(_) => (
+                    "is being restored from another backup or log",
+                    "repeat that restore with its --id, or delete it",
+                ),
+                None => ("exists", "give a new name with --as, or delete it"),
+            };
+            return Err(Failure::new(Exit::Refused, format!("log {} {cause}", log.name)).fix(fix));
+        }
+    }
+    if !names.is_empty() {
+        let members = client.overview().await.map_err(catalog_failure)?.members;
+        let members = members
+            .iter()
+            .filter(|it| !matches!(it.state, MemberState::Joining | MemberState::Leaving));
+        let (mut options, count) = (
+            LogOptions::default(),
+            first.wanted.map_or(first.voters.len(), usize::from),
+        );
+        if count <= members.count() {
+            options = options.replicas(count).spare(first.has_spare);
+        }
+        let settings = first
+            .settings
+            .iter()
+            .map(|(name, value)| (name.clone(), Some(value.clone())));
+        let change = Change::CreateLogs(names, options.restoring(Some(source)))
+            .with_settings(settings.collect());
+        client.apply(&change).await.map_err(catalog_failure)?;
+    }
+    Ok(topology.archive.is_some())
+}
+
+async fn copy(
+    client: &Client,
+    backup: &Backup,
+    from: GroupId,
+    group: GroupId,
+    source: u64,
+) -> Result<u64, Failure> {
+    let (copy, mut node, mut size) = (&backup.manifest.logs[&from], 0, 0);
+    let mut send = async |blocks: &[Block<'_>], first: u64| {
+        let (start, fence) = (copy.start, copy.fence);
+        let request = Import {
+            group,
+            source,
+            first,
+            start,
+            fence,
+        };
+        let end = blocks
+            .last()
+            .map_or(first, |it| it.header().next_offset().0);
+        let blocks = Vec::from_iter(blocks.iter().map(Block::bytes));
+        client
+            .import(request, &blocks, end, &mut node)
+            .await
+            .map_err(unfinished)
+    };
+    let mut end = send(&[], 0).await?;
+    while end < copy.first() {
+        end = send(&[], copy.first().min(end + SKIPPED_COUNT_MAX)).await?;
+    }
+    // A kept log's new manifest depends on all its blocks.
+    let mut kept = backup.catalog.topology().logs[&from]
+        .is_kept()
+        .then(Restoration::default);
+    let mut objects = pin!(backup.read([from].into_iter(), if kept.is_some() { 0 } else { end }));
+    while let Some(bytes) = objects.try_next().await? {
+        let blocks = blocks(&bytes);
+        kept.iter_mut()
+            .for_each(|kept| blocks.iter().for_each(|it| kept.push(it)));
+        send(&blocks, 0).await?;
+        size += bytes.len() as u64;
+    }
+    let closing = closing_blocks(
+        copy.end,
+        kept.and_then(Restoration::finish),
+        &copy.open(),
+        &copy.committed,
+    );
+    send(&blocks(&closing.concat()), 0).await?;
+    Ok(size)
+}

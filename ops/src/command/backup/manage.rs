@@ -1,0 +1,113 @@
+//! `backup list` and `backup prune`.
+
+use std::io::IsTerminal;
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::{show, timeout, warn};
+use crate::backup::inventory::{Inventory, Sizes};
+use crate::backup::manifest::{self, show_time};
+use crate::backup::prune::{self, Keep};
+use crate::backup::store::Store;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::flags::Global;
+use crate::cli::output::{self, Output, Wide};
+use crate::cli::units::parse_age;
+use crate::command::admin::print;
+
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("limit").required(true).multiple(true))]
+pub(super) struct PruneArgs {
+    /// A directory, or s3://BUCKET/PREFIX
+    location: String,
+    /// Keep this many of the latest backups
+    #[arg(long, group = "limit", value_name = "N")]
+    keep: Option<NonZeroUsize>,
+    /// Keep the backups up to this age (36h, 30d), and always the latest
+    #[arg(long, group = "limit", value_name = "AGE", value_parser = parse_age)]
+    keep_for: Option<Duration>,
+    /// Print what would be deleted, and stop
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(super) async fn list(store: &Store, is_long: bool, global: &Global) -> Result<Exit, Failure> {
+    let inventory = Inventory::list(store).await?;
+    let ids = manifest::ids(&inventory.names);
+    // Scripts read one id per line.
+    if !is_long && global.output == Output::Table && !std::io::stdout().is_terminal() {
+        return print(
+            global,
+            &json!({}),
+            &String::from_iter(ids.iter().map(|id| format!("{id}\n"))),
+        );
+    }
+    let unfinished = inventory.names.last().filter(|it| ids.last() != Some(it));
+    let (sizes, mut backups) = (Sizes::list(store).await?, Vec::new());
+    let mut table = output::table(&["ID", "TIME", "SIZE", "STATE"]);
+    for id in ids.iter().copied().chain(unfinished) {
+        let (manifest, damage) = match inventory.load(id).await {
+            Ok(it) => {
+                let damage =
+                    (it.logs.iter()).find_map(|(group, copy)| sizes.damage(store, *group, copy));
+                (Some(it), damage)
+            }
+            Err(it) if matches!(it.exit(), Exit::Unhealthy | Exit::Refused) => {
+                (None, Some(it.cause().into()))
+            }
+            Err(failure) => return Err(failure),
+        };
+        let size = (manifest.as_ref()).map(|it| it.logs.values().map(|copy| copy.size()).sum());
+        let left_out = manifest.map(|it| it.left_out).unwrap_or_default();
+        let (state, detail) = match &damage {
+            _ if Some(id) == unfinished => ("unfinished", String::new()),
+            Some(cause) => ("damaged", format!(": {cause}")),
+            None if left_out.is_empty() => ("complete", String::new()),
+            None => ("complete", format!(", without {}", left_out.join(", "))),
+        };
+        let time = manifest::time_of(id).expect("a manifest's name");
+        table.add_row([
+            id.clone(),
+            show_time(time),
+            size.map_or("-".into(), show),
+            format!("{state}{detail}"),
+        ]);
+        backups.push(json!({ "id": id, "time_ms": time, "bytes": size.map(Wide), "state": state, "damage": damage, "left_out": left_out }));
+    }
+    let document = json!({ "schema": "ringwood.backups/v1", "ids": ids, "backups": backups });
+    print(global, &document, &output::table_text(&mut table))
+}
+
+pub(super) async fn prune(args: PruneArgs, global: &Global) -> Result<Exit, Failure> {
+    let store = Store::open(&args.location, false, timeout(global)).await?;
+    let keep = Keep {
+        count: args.keep.map_or(1, NonZeroUsize::get),
+        age: args.keep_for,
+    };
+    let it = prune::prune(&store, &keep, args.dry_run).await?;
+    warn(&it.warnings);
+    let verb = if args.dry_run {
+        "would delete"
+    } else {
+        "deleted"
+    };
+    let mut text = String::from_iter(it.deleted.iter().map(|id| format!("{verb} backup {id}\n")));
+    text += &format!(
+        "{verb} {} objects of {}; backups kept: {}\n",
+        it.object_count,
+        show(it.size),
+        it.kept.len()
+    );
+    let document = json!({
+        "schema": "ringwood.pruned/v1",
+        "dry_run": args.dry_run,
+        "kept": it.kept,
+        "deleted": it.deleted,
+        "objects": it.object_count,
+        "bytes": Wide(it.size),
+        "warnings": it.warnings,
+    });
+    print(global, &document, &text)
+}

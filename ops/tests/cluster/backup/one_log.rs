@@ -1,0 +1,108 @@
+//! Restores of single logs, and restores without some.
+
+use std::process::Stdio;
+
+use super::stores::Location;
+use crate::Served;
+use crate::fleet::Fleet;
+use crate::nodes::{eventually, unused_address};
+
+#[test]
+fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
+    let mut fleet = Fleet::start(3, "--logs large,trimmed,emptied,empty");
+    fleet.change("log alter large --max-record-size 8MiB");
+    fleet.run("log create compacted --compact --max-compaction-lag 1ms");
+    fleet.run("append large --count 5 --size 5MB");
+    fleet.run("append trimmed --count 70000 --size 8");
+    fleet.feed("append trimmed --key k --timestamp 1h --fence 35", "a\nb\n");
+    fleet.run("log trim trimmed --before 70001");
+    fleet.feed("append emptied", "a\nb\n");
+    fleet.run("log trim emptied --before 2");
+    (0..6).for_each(|n| {
+        _ = fleet.feed(
+            &format!("append compacted --key k{}", n % 3),
+            &format!("{n}\n"),
+        )
+    });
+    eventually("it is compacted", || {
+        fleet.run("read compacted") == "3\n4\n5\n"
+    });
+    fleet.run("backup create b");
+    let contents = |fleet: &Fleet, log: &str| {
+        let it = fleet.json(&format!("log describe {log}"));
+        let fields = [
+            "first_offset",
+            "end_offset",
+            "compaction",
+            "max_record_size_bytes",
+        ];
+        (
+            fields.map(|field| it[field].clone()),
+            fleet.run(&format!("read {log}")),
+        )
+    };
+    fleet.fails(5, "backup restore-log b empty", "log empty exists");
+    fleet.fails(5, "backup restore-log b other", "no log or topic other");
+    for log in ["trimmed", "emptied", "empty", "compacted"] {
+        let expected = contents(&fleet, log);
+        fleet.run(&format!("log delete {log} --yes"));
+        fleet.run(&format!("backup restore-log b {log}"));
+        assert_eq!(contents(&fleet, log), expected);
+    }
+    fleet.fails(5, "append trimmed --count 1 --fence 34", "35");
+    assert_eq!(fleet.run("read trimmed --since 2h"), "b\n");
+    fleet.feed("append compacted --key k0", "6\n7\n");
+    eventually("it is compacted again", || {
+        fleet.run("read compacted") == "4\n5\n7\n"
+    });
+
+    let (location, restore) = (fleet.dir("b"), "backup restore-log b large --as copy");
+    let object = &location.list("logs/1")[1];
+    location.change(object, &|bytes| bytes[200] ^= 1);
+    fleet.fails(4, restore, "offsets 1 to 1 of large");
+    assert_eq!(fleet.json("log describe copy")["restoring"], true);
+    eventually("a reader is told why it waits", || {
+        let output = crate::feed(&mut fleet.command("read copy --timeout 300ms"), b"");
+        crate::stderr(&output).contains("being restored")
+    });
+    assert!(!fleet.succeeds("append copy --count 1 --timeout 300ms"));
+    assert_eq!(
+        fleet.json("backup create other --exclude large")["left_out"][1],
+        "copy"
+    );
+    let mut partial = Fleet::restore(
+        &location.url(),
+        &[unused_address()],
+        "--exclude large --defer compacted",
+    );
+    partial.serve("n1", "");
+    partial.fails(5, "read large", "large");
+    partial.run(&format!("backup restore-log {} compacted", location.url()));
+    assert_eq!(
+        partial.run("read compacted") + &partial.run("read trimmed"),
+        "3\n4\n5\nb\n"
+    );
+    drop(partial);
+
+    // The restore continues, also after its leader has died.
+    location.change(object, &|bytes| bytes[200] ^= 1);
+    let leader = fleet.json("log describe copy")["leader"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let mut running = Served(
+        fleet
+            .command(restore)
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap(),
+    );
+    eventually("it continues", || {
+        fleet.json("log describe copy")["end_offset"] != "1"
+    });
+    fleet.kill(&leader);
+    assert!(running.0.wait().unwrap().success());
+    fleet.serve(&leader, "");
+    fleet.await_health();
+    assert!(contents(&fleet, "copy") == contents(&fleet, "large"));
+}

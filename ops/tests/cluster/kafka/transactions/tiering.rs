@@ -1,0 +1,99 @@
+//! A tiered topic with transactions, through an outage of its archive and a restore from a backup.
+
+use kafka_protocol::ResponseError as Code;
+use kafka_protocol::messages::ListOffsetsRequest;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+
+use super::{Brokers, LONG_TIMEOUT_MS, Producer};
+use crate::kafka::raw::{create_topic, fetch, record, records, text};
+use crate::nodes::eventually;
+use crate::tiering::{Outage, await_eviction};
+
+#[test]
+fn committed_reads_cross_the_archive_and_an_outage_resets_no_consumer() {
+    let mut brokers = Brokers::start(1, "");
+    let archive = brokers.fleet.dir("archive");
+    eventually("the probe passes", || {
+        brokers
+            .fleet
+            .succeeds(&format!("cluster set --archive {}", archive.display()))
+    });
+    let tiered = [
+        ("remote.storage.enable", "true"),
+        ("local.retention.ms", "2"),
+    ];
+    let mut raw = brokers.connect("n1");
+    for conflict in [("cleanup.policy", "compact"), ("retention.ms", "1")] {
+        let reply = raw.call(
+            7,
+            &create_topic("t", 3, 1, &[tiered[0], tiered[1], conflict]),
+        );
+        assert_eq!(reply.topics[0].error_code, Code::InvalidConfig.code());
+    }
+    raw.create("t", 3, 1, &tiered);
+    let evict = |brokers: &Brokers| {
+        (0..3).for_each(|it| await_eviction(&brokers.fleet, &format!("t-{it}")))
+    };
+    let mut producer = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
+    producer.begin(&brokers, "first", 1);
+    producer.end(&brokers, true).unwrap();
+    producer.begin(&brokers, "aborted", 2);
+    evict(&brokers);
+    assert_eq!(brokers.fleet.run("read t-0"), "first\n");
+    producer.end(&brokers, false).unwrap();
+    brokers.assert_committed("first");
+    producer.begin(&brokers, "open", 3);
+    brokers.fleet.run("backup create backup");
+    producer.end(&brokers, true).unwrap();
+    evict(&brokers);
+
+    let outage = Outage::of(&archive);
+    brokers.restart_all();
+    let mut raw = brokers.connect("n1");
+    eventually("it appends", || {
+        raw.produce("t", 1, record("local")).error_code == 0
+    });
+    eventually("the other partition is served", || {
+        let reply = raw
+            .call(12, &fetch("t", &[0, 6], 1 << 20))
+            .responses
+            .remove(0)
+            .partitions;
+        assert_ne!(reply[0].error_code, Code::OffsetOutOfRange.code());
+        (
+            reply[0].error_code,
+            reply[0].high_watermark,
+            records(&reply[0]).len(),
+        ) == (0, 6, 0)
+            && !records(&reply[1]).is_empty()
+    });
+    // The earliest offset, the earliest local one, the latest tiered one, and a time after all records.
+    for (time, offset) in [(-2, 0), (-4, 6), (-5, 5), (9000, -1)] {
+        let partition = ListOffsetsPartition::default()
+            .with_partition_index(1)
+            .with_timestamp(time);
+        let topic = ListOffsetsTopic::default()
+            .with_name(text("t"))
+            .with_partitions(vec![partition]);
+        let found = &raw
+            .call(9, &ListOffsetsRequest::default().with_topics(vec![topic]))
+            .topics[0]
+            .partitions[0];
+        assert_eq!((found.error_code, found.offset), (0, offset), "{time}");
+    }
+    drop(outage);
+    assert_eq!(brokers.fleet.run("read t-0"), "first\nopen\n");
+
+    // The producer keeps running, and uses sequences again that the backup has.
+    producer.begin(&brokers, "lost", 4);
+    producer.end(&brokers, true).unwrap();
+    let settings = brokers.fleet.json("topic describe t")["settings"].clone();
+    brokers.fleet.run("topic delete t --yes");
+    brokers.fleet.run("backup restore-log backup t");
+    assert_eq!(brokers.fleet.json("topic describe t")["settings"], settings);
+    producer.sequence = 0;
+    producer.begin(&brokers, "later", 5);
+    producer.end(&brokers, true).unwrap();
+    evict(&brokers);
+    brokers.assert_committed("first later");
+}

@@ -1,0 +1,232 @@
+//! Tiered storage, in a directory and in an S3 server. `kafka::transactions::tiering` has Kafka's clients.
+
+use std::path::{Path, PathBuf};
+
+use rustix::process::{Signal, kill_process};
+
+use crate::backup::stores::{Location, S3};
+use crate::compat::release;
+use crate::fleet::Fleet;
+use crate::nodes::{
+    CURRENT, command, eventually, skip_journal_fill, start, succeed, unused_address,
+};
+use crate::skip::skip;
+use crate::web::scrape;
+use crate::{feed, pid_of, stderr, tempdir};
+
+const TIERED: &str = "--tier --local-retain-for 0s";
+
+/// While it lives, every request to the directory fails.
+pub(crate) struct Outage(PathBuf);
+
+impl Outage {
+    pub(crate) fn of(dir: &Path) -> Self {
+        std::fs::rename(dir, dir.with_extension("away")).unwrap();
+        // An upload in progress creates the directory again.
+        while std::fs::write(dir, "").is_err() {
+            _ = std::fs::remove_dir_all(dir);
+        }
+        Self(dir.into())
+    }
+}
+
+impl Drop for Outage {
+    fn drop(&mut self) {
+        let (away, flags) = (
+            self.0.with_extension("away"),
+            rustix::fs::RenameFlags::EXCHANGE,
+        );
+        _ = rustix::fs::renameat_with(rustix::fs::CWD, &away, rustix::fs::CWD, &self.0, flags);
+        _ = std::fs::remove_file(away);
+    }
+}
+
+#[track_caller]
+pub(crate) fn await_eviction(fleet: &Fleet, log: &str) {
+    eventually("all records have left the disks", || {
+        let it = fleet.json(&format!("log describe {log}"));
+        it["end_offset"].is_string() && it["tiering"]["local_first_offset"] == it["end_offset"]
+    });
+}
+
+#[track_caller]
+fn await_alarm(fleet: &Fleet, text: &str) {
+    eventually(text, || fleet.json("status").to_string().contains(text));
+}
+
+#[track_caller]
+fn await_failure(fleet: &Fleet, args: &str, cause: &str) {
+    eventually(cause, || {
+        stderr(&feed(
+            &mut fleet.command(&format!("{args} --timeout 1s")),
+            b"",
+        ))
+        .contains(cause)
+    });
+}
+
+fn objects(location: &dyn Location, root: &str) -> Vec<String> {
+    Vec::from_iter(
+        location
+            .list(root)
+            .into_iter()
+            .filter(|it| it.contains("/logs/")),
+    )
+}
+
+#[test]
+fn records_in_s3_outlast_an_outage_and_a_replacement_until_they_expire() {
+    let home = tempdir();
+    let Some(s3) = S3::start(home.path()) else {
+        return skip("needs SeaweedFS: put `weed` on the PATH");
+    };
+    let mut fleet = Fleet::init(3, "--logs a --shards 1");
+    let serve = |fleet: &mut Fleet, name: &str| {
+        skip_journal_fill(&fleet.dir(name));
+        let node = start(
+            fleet
+                .command(&format!("serve {name} --spin never"))
+                .envs(s3.environment()),
+        );
+        fleet.running.insert(name.into(), node);
+    };
+    ["n1", "n2", "n3"]
+        .into_iter()
+        .for_each(|name| serve(&mut fleet, name));
+    fleet.await_health();
+    eventually("the probe passes", || {
+        fleet.succeeds(&format!("cluster set --archive {}", s3.url()))
+    });
+    fleet.change(&format!("log alter a {TIERED} --max-record-size 4MiB"));
+    let mut expected = String::new();
+    let mut append = |fleet: &Fleet, line: &str, count: usize| {
+        let lines = String::from_iter((0..count).map(|it| format!("{it}{line}\n")));
+        fleet.feed("append a", &lines);
+        expected += &lines;
+        expected.clone()
+    };
+    append(&fleet, &"x".repeat(3 << 20), 2);
+    await_eviction(&fleet, "a");
+
+    kill_process(pid_of(&s3.server.0), Signal::STOP).unwrap();
+    append(&fleet, "during the outage", 2);
+    await_alarm(&fleet, "archive unavailable");
+    await_failure(&fleet, "read a", "the archive does not answer");
+    assert_eq!(fleet.run("read a --from 2").lines().count(), 2);
+    let leader = fleet.json("log describe a")["leader"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    fleet.register("n4", "");
+    serve(&mut fleet, "n4");
+    fleet.kill(&leader);
+    kill_process(pid_of(&s3.server.0), Signal::CONT).unwrap();
+    let expected = append(&fleet, "after it", 3);
+    await_eviction(&fleet, "a");
+    eventually("the replacement starts", || {
+        fleet.succeeds(&format!("member replace {leader} n4 --yes"))
+    });
+    eventually("n4 leads", || fleet.succeeds("leader transfer a n4 --yes"));
+    assert!(fleet.run("read a") == expected);
+    assert!(fleet.dir("n4").list("log-1").iter().all(|it| {
+        fleet
+            .dir("n4")
+            .join(it)
+            .metadata()
+            .is_ok_and(|it| it.len() < 1 << 20)
+    }));
+    assert!(
+        fleet.run("log list").contains("0B local, 6"),
+        "{}",
+        fleet.run("log list")
+    );
+
+    fleet.run("log alter a --retain-size 1KB --retain-for 1s");
+    eventually("the objects expire", || objects(&s3, "").is_empty());
+    assert_eq!(fleet.json("log describe a")["first_offset"], "7");
+}
+
+#[test]
+fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
+    let (mut fleet, http) = (Fleet::init(1, "--logs a,b --shards 2"), unused_address());
+    let archive = fleet.dir("archive");
+    let set = format!("cluster set --archive {}/", archive.url());
+    fleet.serve("n1", "");
+    fleet.fails(5, "log alter a --tier", "no archive");
+    fleet.fails(2, "cluster set --archive archive", "relative");
+    fleet.fails(
+        5,
+        "cluster set --archive /dev/null/x",
+        "n1 cannot use the archive",
+    );
+    eventually("the probe passes", || fleet.succeeds(&set));
+    fleet.run(&format!("log alter a b {TIERED}"));
+    fleet.fails(5, "log alter a --compact", "both tiered and compacted");
+    fleet.fails(5, &format!("{set}other"), "is uploading");
+    let archive_line = |fleet: &Fleet, log: &str, line: &str| {
+        fleet.feed(
+            &format!("append {log} --timestamp {line}h"),
+            &format!("{line}\n"),
+        );
+        await_eviction(fleet, log);
+    };
+    fleet.feed("append b", "b\n");
+    ["9", "6", "3"]
+        .into_iter()
+        .for_each(|line| archive_line(&fleet, "a", line));
+    assert_eq!(fleet.run("read a --since 7h"), "6\n3\n");
+    for old in ["0.1.0", "0.1.2"].into_iter().filter_map(release) {
+        fleet.binary = old;
+        assert_eq!(fleet.run("read a") + &fleet.run("read b"), "9\n6\n3\nb\n");
+    }
+    fleet.binary = CURRENT.into();
+
+    fleet.kill("n1");
+    succeed(
+        command("cp", "-a")
+            .arg(fleet.dir("n1"))
+            .arg(fleet.dir("copy")),
+        "",
+    );
+    let middle = &objects(&archive, ".")[1];
+    archive.change(middle, &|bytes| bytes[99] ^= 1);
+    fleet.serve("n1", &format!("--http {http}"));
+    await_failure(&fleet, "read a", "corrupt");
+    await_alarm(&fleet, "offsets 1 to 1 of log a");
+    assert_eq!(scrape(&http)["ringwood_archive_damaged_logs"], 1.0);
+    assert_eq!(fleet.run("read a --from 2"), "3\n");
+    archive.change(middle, &|bytes| bytes[99] ^= 1);
+    archive_line(&fleet, "a", "2");
+    fleet.await_health();
+    fleet.run("backup create backup");
+
+    // A restored cluster has its own folder, and a copy of the directory may only read.
+    let own = objects(&archive, ".");
+    let mut restored = Fleet::restore(&fleet.dir("backup").url(), &[unused_address()], "--defer a");
+    restored.serve("n1", "");
+    restored.await_health();
+    eventually("the probe passes", || restored.succeeds(&set));
+    restored.run(&format!(
+        "backup restore-log {} a",
+        fleet.dir("backup").url()
+    ));
+    await_eviction(&restored, "a");
+    assert_eq!(restored.run("read a"), "9\n6\n3\n2\n");
+    restored.run("log delete a b --yes");
+    eventually("its objects are deleted", || objects(&archive, ".") == own);
+    drop(restored);
+    fleet.destroy("n1");
+    std::fs::rename(fleet.dir("copy"), fleet.dir("n1")).unwrap();
+    fleet.serve("n1", "");
+    fleet.feed("append a", "other\n");
+    fleet.run("log trim a --before 1");
+    fleet.run("log delete b --yes");
+    await_alarm(&fleet, "another copy of this cluster");
+    assert_eq!(objects(&archive, "."), own);
+    fleet.run("cluster set --take-over-archive --yes");
+    await_eviction(&fleet, "a");
+    eventually("the garbage is deleted", || {
+        objects(&archive, ".").len() == 3
+    });
+    assert_eq!(fleet.run("read a"), "6\n3\nother\n");
+}
