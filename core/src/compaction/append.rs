@@ -102,19 +102,21 @@ fn to_batch(records: &[Message; 2]) -> Batch {
     sealed(batch)
 }
 
-/// `None` unless the result is smaller than `size_max`.
+/// `None` if the result would exceed `size_max`.
 fn compress(batch: &Batch, size_max: usize) -> Option<Batch> {
     let plain = &batch.bytes()[HEADER_SIZE..];
-    let mut compressed = zrip_encode::compress(plain, ZSTD_LEVEL).ok()?;
-    (HEADER_SIZE + compressed.len() < size_max).then_some(())?;
+    let mut compressed = header(ZSTD, RECORD_COUNT as u32);
+    compressed.resize(size_max.max(HEADER_SIZE), 0);
+    let frame = &mut compressed[HEADER_SIZE..];
+    let size = zrip_encode::compress_into(plain, frame, ZSTD_LEVEL).ok()?;
     // These bytes become the only copy of the records, so the encoder is not trusted.
-    let (mut decoder, mut buffer) = (FrameDecoder::new(&compressed[..]), [0; 8 << 10]);
+    let (mut decoder, mut buffer) = (FrameDecoder::new(&frame[..size]), [0; 8 << 10]);
     for expected in plain.chunks(buffer.len()) {
         let decoded = &mut buffer[..expected.len()];
         (decoder.read_exact(decoded).is_ok() && decoded == expected).then_some(())?;
     }
     (decoder.read(&mut buffer).ok()? == 0).then_some(())?;
     drop(decoder);
-    compressed.splice(..0, header(ZSTD, RECORD_COUNT as u32));
+    compressed.truncate(HEADER_SIZE + size);
     Some(sealed(compressed))
 }
