@@ -1,19 +1,23 @@
 //! Tiered storage, in a directory and in an S3 server. `kafka::transactions::tiering` has Kafka's clients.
 
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
 
 use rustix::process::{Signal, kill_process};
 
 use crate::backup::stores::{Location, S3};
 use crate::compat::release;
 use crate::fleet::Fleet;
+use crate::full_disk::Mounted;
 use crate::nodes::{
     CURRENT, command, eventually, skip_journal_fill, start, succeed, unused_address,
 };
 use crate::skip::skip;
 use crate::web::scrape;
-use crate::{feed, pid_of, stderr, tempdir};
+use crate::{Served, feed, pid_of, stderr, tempdir};
 
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const TIERED: &str = "--tier --local-retain-for 0s";
 
 /// While it lives, every request to the directory fails.
@@ -74,6 +78,75 @@ fn objects(location: &dyn Location, root: &str) -> Vec<String> {
     )
 }
 
+fn serve(fleet: &mut Fleet, name: &str, s3: &S3) {
+    skip_journal_fill(&fleet.dir(name));
+    let mut command = fleet.command(&format!("serve {name} --spin never"));
+    let node = start(command.envs(s3.environment()));
+    fleet.running.insert(name.into(), node);
+}
+
+fn serve_all(fleet: &mut Fleet, s3: &S3) {
+    NODES.into_iter().for_each(|name| serve(fleet, name, s3));
+    fleet.await_health();
+    eventually("the probe passes", || {
+        fleet.succeeds(&format!("cluster set --archive {}", s3.url()))
+    });
+}
+
+#[test]
+#[ignore = "writes 30 GB; `.ci/soak storage` runs it"]
+fn a_log_of_ten_times_the_disks_is_whole_after_kills_and_an_outage_that_fills_them() {
+    const DISK_SIZE: u64 = 480 << 20;
+    const COUNT: u64 = 10 * DISK_SIZE / (256 << 10);
+    let record = |number: u64| number.to_le_bytes().repeat(32 << 10);
+    let home = tempdir();
+    let Some(s3) = S3::start(home.path()) else {
+        return skip("needs SeaweedFS: put `weed` on the PATH");
+    };
+    let fleet = Fleet::init(3, "--logs a --shards 1");
+    let Some(mut cluster) = Mounted::new(fleet, &NODES, DISK_SIZE) else {
+        return skip("needs root and loop devices");
+    };
+    let (fleet, runtime) = (&mut cluster.fleet, tokio::runtime::Runtime::new().unwrap());
+    serve_all(fleet, &s3);
+    fleet.change("log alter a --tier --local-retain-size 32MiB");
+    let client = runtime.block_on(fleet.client());
+    let writer = runtime.spawn(async move {
+        for first in (0..COUNT).step_by(16) {
+            let mut pending = Vec::new();
+            for number in first..first + 16 {
+                pending.push((number, client.enqueue("a", record(number)).await));
+            }
+            for (number, outcome) in pending {
+                let outcome = outcome.await;
+                assert_eq!(outcome.offset(), Some(number), "{outcome}");
+            }
+        }
+    });
+    for (round, name) in NODES.iter().cycle().enumerate() {
+        std::thread::sleep(Duration::from_secs(4));
+        if writer.is_finished() {
+            assert!(round > 1, "the outage came too late");
+            break;
+        } else if round == 1 {
+            kill_process(pid_of(&s3.server.0), Signal::STOP).unwrap();
+            await_alarm(fleet, "journal full");
+        }
+        fleet.kill(name);
+        serve(fleet, name, &s3);
+        kill_process(pid_of(&s3.server.0), Signal::CONT).unwrap();
+    }
+    runtime.block_on(async {
+        writer.await.unwrap();
+        let mut tail = fleet.client().await.tail("a", 0);
+        for number in 0..COUNT {
+            assert!(tail.next().await.unwrap().bytes == record(number));
+        }
+    });
+    fleet.run("log delete a --yes");
+    eventually("no object stays", || objects(&s3, "").is_empty());
+}
+
 #[test]
 fn records_in_s3_outlast_an_outage_and_a_replacement_until_they_expire() {
     let home = tempdir();
@@ -81,22 +154,7 @@ fn records_in_s3_outlast_an_outage_and_a_replacement_until_they_expire() {
         return skip("needs SeaweedFS: put `weed` on the PATH");
     };
     let mut fleet = Fleet::init(3, "--logs a --shards 1");
-    let serve = |fleet: &mut Fleet, name: &str| {
-        skip_journal_fill(&fleet.dir(name));
-        let node = start(
-            fleet
-                .command(&format!("serve {name} --spin never"))
-                .envs(s3.environment()),
-        );
-        fleet.running.insert(name.into(), node);
-    };
-    ["n1", "n2", "n3"]
-        .into_iter()
-        .for_each(|name| serve(&mut fleet, name));
-    fleet.await_health();
-    eventually("the probe passes", || {
-        fleet.succeeds(&format!("cluster set --archive {}", s3.url()))
-    });
+    serve_all(&mut fleet, &s3);
     fleet.change(&format!("log alter a {TIERED} --max-record-size 4MiB"));
     let mut expected = String::new();
     let mut append = |fleet: &Fleet, line: &str, count: usize| {
@@ -109,8 +167,13 @@ fn records_in_s3_outlast_an_outage_and_a_replacement_until_they_expire() {
     await_eviction(&fleet, "a");
 
     kill_process(pid_of(&s3.server.0), Signal::STOP).unwrap();
-    append(&fleet, "during the outage", 2);
+    let mut tail = fleet.command("tail a --from 2 --count 2");
+    let mut tail = Served(tail.stdout(Stdio::null()).spawn().unwrap());
     await_alarm(&fleet, "archive unavailable");
+    append(&fleet, "during the outage", 2);
+    eventually("a reader at the end gets new records", || {
+        tail.0.try_wait().unwrap().is_some_and(|it| it.success())
+    });
     await_failure(&fleet, "read a", "the archive does not answer");
     assert_eq!(fleet.run("read a --from 2").lines().count(), 2);
     let leader = fleet.json("log describe a")["leader"]
@@ -118,7 +181,7 @@ fn records_in_s3_outlast_an_outage_and_a_replacement_until_they_expire() {
         .unwrap()
         .to_owned();
     fleet.register("n4", "");
-    serve(&mut fleet, "n4");
+    serve(&mut fleet, "n4", &s3);
     fleet.kill(&leader);
     kill_process(pid_of(&s3.server.0), Signal::CONT).unwrap();
     let expected = append(&fleet, "after it", 3);
@@ -193,7 +256,7 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
     fleet.serve("n1", &format!("--http {http}"));
     await_failure(&fleet, "read a", "corrupt");
     await_alarm(&fleet, "offsets 1 to 1 of log a");
-    assert_eq!(scrape(&http)["ringwood_archive_damaged_logs"], 1.0);
+    assert_eq!(scrape(&http)["archive_damaged_logs"], 1.0);
     assert_eq!(fleet.run("read a --from 2"), "3\n");
     archive.change(middle, &|bytes| bytes[99] ^= 1);
     archive_line(&fleet, "a", "2");

@@ -64,7 +64,11 @@ impl S3 {
             "-s3.port.iceberg=0",
             "-master.telemetry=false",
         ]);
-        weed.args(["-master.volumeSizeLimitMB=64", "-master.peers=none"]);
+        weed.args([
+            "-master.volumeSizeLimitMB=64",
+            "-master.peers=none",
+            "-volume.max=200",
+        ]);
         weed.arg(format!("-ip={host}")).arg("-dir").arg(dir);
         for (part, address) in ["master", "volume", "filer", "s3"].iter().zip(&addresses) {
             weed.arg(format!(
