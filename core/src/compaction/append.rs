@@ -2,10 +2,6 @@
 //! the same two records. Clients of release 0.1.2 read both. A chunk that exceeds a block is always a batch,
 //! because the size limits of logs do not apply to those.
 
-use std::io::Read;
-
-use zrip_decode::streaming::FrameDecoder;
-
 use super::entry::{RECORD_COUNT, put_number};
 use crate::client::{Message, Part};
 use crate::limits::APPEND_PAYLOAD_SIZE_MAX;
@@ -17,6 +13,8 @@ const ZSTD: u16 = 4;
 const ZSTD_LEVEL: i32 = 3;
 /// Compression must save this part of an entry to be worth its cost to readers.
 const SAVED_PART_MIN: u64 = 8;
+/// The cleaner's memory has room for this beside two plain copies of a largest record.
+const COMPRESSED_SIZE_MAX: usize = 10 << 20;
 /// The bytes of a record in a batch, beside its key and value.
 const FIELDS_SIZE_MAX: usize = 32;
 
@@ -32,7 +30,7 @@ impl Append {
         Self::Plain(Box::new(records))
     }
 
-    /// Compresses the records, if that makes them smaller. It holds at most two copies of large ones.
+    /// Compresses the records, if that makes them smaller.
     pub(super) fn smallest(records: [Message; 2]) -> Self {
         let batch = to_batch(&records);
         let sizes = records.iter().map(|it| RECORD_PREFIX_SIZE + it.size());
@@ -106,17 +104,12 @@ fn to_batch(records: &[Message; 2]) -> Batch {
 fn compress(batch: &Batch, size_max: usize) -> Option<Batch> {
     let plain = &batch.bytes()[HEADER_SIZE..];
     let mut compressed = header(ZSTD, RECORD_COUNT as u32);
-    compressed.resize(size_max.max(HEADER_SIZE), 0);
+    compressed.resize(size_max.clamp(HEADER_SIZE, COMPRESSED_SIZE_MAX), 0);
     let frame = &mut compressed[HEADER_SIZE..];
     let size = zrip_encode::compress_into(plain, frame, ZSTD_LEVEL).ok()?;
     // These bytes become the only copy of the records, so the encoder is not trusted.
-    let (mut decoder, mut buffer) = (FrameDecoder::new(&frame[..size]), [0; 8 << 10]);
-    for expected in plain.chunks(buffer.len()) {
-        let decoded = &mut buffer[..expected.len()];
-        (decoder.read_exact(decoded).is_ok() && decoded == expected).then_some(())?;
-    }
-    (decoder.read(&mut buffer).ok()? == 0).then_some(())?;
-    drop(decoder);
+    let decoded = zrip_decode::decompress_with_limit(&frame[..size], plain.len()).ok()?;
+    (decoded == plain).then_some(())?;
     compressed.truncate(HEADER_SIZE + size);
     Some(sealed(compressed))
 }
