@@ -23,6 +23,9 @@ const WAIT: Duration = Duration::from_millis(500);
 /// Pause before a fetch is retried after a transient error.
 const RETRY: Duration = Duration::from_millis(10);
 
+/// How long an outage of the archive can delay a reader of local records.
+const ARCHIVE_WAIT: Duration = Duration::from_secs(1);
+
 /// A position in a log. All reads are cancel safe, and an error leaves the position unchanged.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -133,6 +136,7 @@ impl Cursor {
         let answer = self.pending.as_mut().expect("it has asked").await;
         self.pending = None;
         let result = match answer {
+            answer @ Err(FetchError::Unavailable) if self.is_optional() => self.on_answer(answer),
             Err(error) if error.is_retryable() => Err(error),
             answer => self.on_answer(answer),
         };
@@ -150,7 +154,7 @@ impl Cursor {
 
     /// Returns the page that is to be delivered.
     fn on_answer(&mut self, answer: Result<Page, FetchError>) -> Result<Option<Page>, FetchError> {
-        use FetchError::{BeyondEnd, Damaged, Trimmed};
+        use FetchError::{BeyondEnd, Damaged, Trimmed, Unavailable};
         if let Ok(page) = &answer
             && let Some(cleaned) = page.cleaned
         {
@@ -185,7 +189,7 @@ impl Cursor {
                 };
             }
             // The last block cannot be read again, and nothing contradicts the page.
-            (Step::Verify(page), Err(Trimmed { .. } | Damaged))
+            (Step::Verify(page), Err(Trimmed { .. } | Damaged | Unavailable))
                 if self.is_continued_by(&page).is_none() =>
             {
                 return Ok(Some(*page));
@@ -202,6 +206,14 @@ impl Cursor {
             (_, Err(error)) => return Err(error),
         }
         Ok(None)
+    }
+
+    /// Whether the cursor can go on without the result of its step.
+    fn is_optional(&self) -> bool {
+        match &self.step {
+            Step::Verify(page) => self.is_continued_by(page).is_none(),
+            step => matches!(step, Step::Anchor),
+        }
     }
 
     fn is_continued_by(&self, page: &Page) -> Option<bool> {
@@ -243,10 +255,26 @@ impl Cursor {
         self.pending = Some(match self.step {
             Step::Start => read(Duration::ZERO),
             Step::Follow => read(WAIT),
+            _ if self.is_optional() => {
+                PendingPage::new(read_block(client.clone(), id, self.from - 1))
+            }
             Step::Anchor | Step::Verify(_) => check(self.from - 1),
             Step::ConfirmEnd => check(PAST_END),
         });
         Ok(())
+    }
+}
+
+/// Waits at most [`ARCHIVE_WAIT`] for an archived block.
+async fn read_block(client: Client, log: GroupId, offset: u64) -> Result<Page, FetchError> {
+    let (mut request, started) = (ReadRequest::new(offset, 1), tokio::time::Instant::now());
+    request.fails_fast = true;
+    loop {
+        match client.read_stored(log, request).await {
+            Err(FetchError::Unavailable) if started.elapsed() < ARCHIVE_WAIT => {}
+            result => return result,
+        }
+        tokio::time::sleep(RETRY).await;
     }
 }
 
