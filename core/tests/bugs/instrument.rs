@@ -49,6 +49,7 @@ impl Instrument {
             // Caught by the seeded runs in `core/tests/it/shard/full_disk.rs`.
             Bug::CatalogWithoutReserve
             | Bug::FullFollowerMissesTrim
+            | Bug::NoOpNotRetried
             | Bug::UnstorableRecordsBlockTrim => None,
             Bug::RemovedNodeRaisesTerm => Some(Self::Members),
             Bug::StaleVoteCounted

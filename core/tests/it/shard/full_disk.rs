@@ -194,6 +194,8 @@ fn play(seed: u64) {
 
     run.cluster.delete(run.logs[2].0);
     run.cluster.settle();
+    // A leader that was elected on a full disk needs no append to commit in its term.
+    run.trim(1, 21);
     for _ in 0..20 {
         assert_eq!(run.append(1, WAIT_MAX), Ok(()), "a deletion frees no space");
     }
@@ -221,6 +223,7 @@ fn each_full_disk_bug_is_caught() {
         (Bug::CatalogWithoutReserve, 1, "the catalog is stuck"),
         (Bug::FullFollowerMissesTrim, 0, "the trim to free space"),
         (Bug::UnstorableRecordsBlockTrim, 4, "waiting for the trim:"),
+        (Bug::NoOpNotRetried, 1, "waiting for the trim:"),
     ] {
         inject(Some(bug));
         let shows = |seed| {
