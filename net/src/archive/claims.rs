@@ -50,7 +50,7 @@ impl Service {
             if renewed_at.elapsed() > RENEW_PAUSE {
                 renewed_at = Instant::now();
                 if self.ask_catalog(None).await.is_ok_and(|(_, leads)| leads) {
-                    let _ = self.claim(&mut unwritten).await;
+                    let _ = self.watch(self.claim(&mut unwritten)).await;
                 }
             }
             let topology = self.topology();
@@ -58,8 +58,8 @@ impl Service {
                 .any(|it| self.claimed.get() != Some(it.id) || it.takes_over);
             if is_new || checked_at.elapsed() > CHECK_PAUSE {
                 let result = match is_new || unwritten.is_some() {
-                    true => self.claim(&mut unwritten).await,
-                    false => self.check_claim().await,
+                    true => self.watch(self.claim(&mut unwritten)).await,
+                    false => self.watch(self.check_claim()).await,
                 };
                 if result.is_ok() {
                     checked_at = Instant::now();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringwood_core::archive::{Chain, Error, Link, Objects, Tier, Want};
 use ringwood_core::id::{GroupId, ShardId};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Service;
 use crate::event_loop::Command;
@@ -18,6 +18,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 const FAILING_TIME_MIN: Duration = Duration::from_secs(2);
 /// A failure is forgotten if its request is not repeated for this long.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
+const OVERDUE_TIME: Duration = Duration::from_secs(5);
 const DAMAGE_CHECK_PAUSE: Duration = Duration::from_secs(2);
 
 /// A node's use of the archive.
@@ -42,6 +43,7 @@ pub(super) enum Subject {
     Log(GroupId),
     Read,
     Purge,
+    Overdue,
 }
 
 #[derive(Default)]
@@ -73,6 +75,29 @@ impl Service {
         if let Some(cause) = error {
             failures.insert(subject, (since, now, cause));
             self.count(|it| it.failures += 1);
+        }
+    }
+
+    /// Runs a check of the claim, and notes a failure for each second that it is overdue.
+    pub(super) async fn watch<T>(&self, check: impl Future<Output = T>) -> T {
+        let (mut check, mut limit) = (std::pin::pin!(check), OVERDUE_TIME);
+        loop {
+            if let Ok(result) = timeout(limit, &mut check).await {
+                if limit == OVERDUE_TIME {
+                    self.note(Subject::Overdue, None);
+                }
+                return result;
+            }
+            let topology = self.topology();
+            let archive = topology
+                .archive
+                .as_ref()
+                .filter(|_| topology.has_tiered_log());
+            self.note(
+                Subject::Overdue,
+                archive.map(|it| format!("{} is slow or does not answer", it.location)),
+            );
+            limit = Duration::from_secs(1);
         }
     }
 

@@ -27,8 +27,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::health::Metrics;
 use self::store::Folder;
-pub(crate) use self::store::probe;
 pub use self::store::{Pending, Store, set_opener};
+pub(crate) use self::store::{check_copy, probe};
 use crate::client::ClientBuilder;
 use crate::notices::Notices;
 use crate::shards::Shards;

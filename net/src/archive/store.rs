@@ -1,18 +1,21 @@
 //! A store of objects, and a cluster's folder in it. The binary implements the store, so that programs
 //! which embed a node need no HTTP client.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::topology::Claim;
 
 /// The retries of a probe's request, and the whole probe. Another node waits two seconds for it.
 const PROBE_RETRY_TIME: Duration = Duration::from_millis(800);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1800);
+const LISTING_COUNT_MAX: usize = 64;
 
 /// A request. Its error is a message for the operator.
 pub type Pending<'a, T> = LocalBoxFuture<'a, Result<T, String>>;
@@ -120,4 +123,35 @@ pub(crate) async fn probe(
     };
     let result = tokio::time::timeout(PROBE_TIMEOUT, probe).await;
     result.unwrap_or_else(|_| Err(format!("{location} did not answer in time")))
+}
+
+/// Checks that a new location has all objects of the old one. An old one that has gone is no obstacle.
+pub(crate) async fn check_copy(old: &str, new: &str, id: u64) -> Result<(), String> {
+    let open = |location| Folder::open(location, id, false, PROBE_RETRY_TIME);
+    let list = async {
+        let old = open(old).await?;
+        Ok::<_, String>((old.store.list(old.path("logs")).await?, old))
+    };
+    let Ok(Ok((logs, old))) = tokio::time::timeout(PROBE_TIMEOUT, list).await else {
+        return Ok(());
+    };
+    let (old, new) = (&old, &open(new).await?);
+    let check = |log: String| async move {
+        let path = old.path(format_args!("logs/{log}"));
+        let copied = BTreeSet::from_iter(new.store.list(path.clone()).await?);
+        let names = old.store.list(path.clone()).await?;
+        // An unfinished write has '#' in its name.
+        match names
+            .iter()
+            .find(|it| !it.contains('#') && !copied.contains(*it))
+        {
+            Some(name) => Err(format!("{} lacks {path}/{name}", new.location)),
+            None => Ok(()),
+        }
+    };
+    stream::iter(logs)
+        .map(check)
+        .buffer_unordered(LISTING_COUNT_MAX)
+        .try_collect()
+        .await
 }

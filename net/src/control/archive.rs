@@ -82,6 +82,12 @@ impl Control {
                 Err(_) => return Err(refusal(node, "the node does not answer")),
             }
         }
-        Ok(())
+        let old = self.catalog().topology().archive.clone();
+        let Some(old) = old.filter(|it| it.id == id && it.location != location) else {
+            return Ok(());
+        };
+        let fix = format!("copy all contents of {} first", old.location);
+        let copied = archive::check_copy(&old.location, location, id).await;
+        copied.map_err(|reason| Refusal::new(Check::Conflict, reason, fix))
     }
 }

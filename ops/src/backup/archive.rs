@@ -6,15 +6,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringwood_net::archive::{self, Pending};
 
+use super::s3::Retry;
 use super::store::{Store, directory};
 use crate::cli::exit::{Exit, Failure};
+
+/// Behind uploads on a slow link, a small request can take this long.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn open(
     location: String,
     creates: bool,
     retry_time: Duration,
 ) -> Pending<'static, Box<dyn archive::Store>> {
-    pending(async move { Ok(Box::new(Store::open(&location, creates, retry_time).await?) as _) })
+    let retry = Retry::new(retry_time, ANSWER_TIMEOUT);
+    pending(async move { Ok(Box::new(Store::open_with(&location, creates, retry).await?) as _) })
 }
 
 /// The one spelling of a location that the catalog stores.

@@ -3,6 +3,7 @@
 //! The new logs are marked as being restored, so that their clients wait. All marks go in one change, once
 //! every log is complete. A repeated run continues marked logs at their ends.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 
 use futures_util::TryStreamExt;
@@ -11,7 +12,7 @@ use ringwood_core::catalog::{Change, LogOptions, MemberState};
 use ringwood_core::compaction::Restoration;
 use ringwood_core::id::GroupId;
 use ringwood_core::log::block::Block;
-use ringwood_core::topology::{KAFKA_GROUPS_LOG, Log};
+use ringwood_core::topology::{KAFKA_GROUPS_LOG, Log, Topology};
 use ringwood_kafka::topic::{check_topic, log_name, partition_of};
 use ringwood_net::client::{CatalogError, Client};
 
@@ -61,21 +62,42 @@ pub(crate) fn select<'a>(
     Ok(targets)
 }
 
-/// Returns the bytes that it has sent.
+/// Returns the bytes that it has sent. It drops the `targets` that an earlier run has finished.
 pub(crate) async fn restore(
     client: &Client,
     backup: &Backup,
-    targets: &[Target<'_>],
+    targets: &mut Vec<Target<'_>>,
     warnings: &mut Vec<String>,
 ) -> Result<u64, Failure> {
+    let source = backup.source(&targets[0].log.name, &targets[0].name);
+    let topic = |name| partition_of(name).map(|(topic, _)| topic);
+    let left_out = backup.manifest.left_out.iter();
+    let left_out =
+        left_out.filter(|it| topic(it).is_some() && topic(it) == topic(&targets[0].log.name));
+    warnings.extend(left_out.map(|it| format!("the backup has left out partition {it}")));
+    let catalog = client.catalog().await.map_err(catalog_failure)?;
+    let marks = BTreeMap::from_iter(
+        catalog
+            .topology()
+            .logs
+            .values()
+            .map(|it| (&it.name, it.restoring)),
+    );
+    if targets
+        .iter()
+        .any(|it| marks.get(&it.name) == Some(&Some(source)))
+    {
+        let finished = targets.extract_if(.., |it| marks.get(&it.name) == Some(&None));
+        warnings.extend(finished.map(|it| format!("{} exists, and stays as it is", it.name)));
+    }
+    let (targets, has_archive) = (&targets[..], catalog.topology().archive.is_some());
     let mut groups = targets
         .iter()
         .flat_map(|it| it.log.kept.into_iter().chain([it.group]));
     groups.try_for_each(|it| backup.check(it))?;
-    let source = backup.source(targets[0].group);
-    let has_archive = create(client, targets, source).await?;
+    create(client, catalog.topology(), targets, source).await?;
     if !has_archive && targets.iter().any(|it| it.log.tiering.is_on()) {
-        warnings.push("the cluster has no archive, so all records stay on the disks".into());
+        warnings.push("the cluster has no archive, so all records stay on the disks; once it has one, check that the log has --tier".into());
     }
     let alter = async |targets: &[Target<'_>], options| {
         let names = targets.iter().map(|it| it.name.clone()).collect();
@@ -87,13 +109,11 @@ pub(crate) async fn restore(
     let settings = |it: &Target<'_>| (LogOptions::like(it.log), it.log.kept.is_some());
     for alike in targets.chunk_by(|a, b| settings(a) == settings(b)) {
         let ((options, has_kept), log) = (settings(&alike[0]), alike[0].log);
-        alter(
-            alike,
-            options
-                .compact(has_kept)
-                .tier(has_archive && log.tiering.is_on()),
-        )
-        .await?;
+        // A deferred log is tiered already, and waits for an archive.
+        let mut logs = catalog.topology().logs.values();
+        let may_tier = has_archive || logs.any(|it| it.name == alike[0].name && it.tiering.is_on());
+        let options = options.tier(may_tier && log.tiering.is_on());
+        alter(alike, options.compact(has_kept)).await?;
         if has_kept && !log.compaction.is_on() {
             alter(alike, LogOptions::default().compact(false)).await?;
         }
@@ -125,18 +145,28 @@ fn unfinished(error: CatalogError) -> Failure {
     catalog_failure(error).fix("check 'ringwood status', then repeat the command with the same --id, which continues the restore")
 }
 
-/// Creates the logs, unless an earlier run has. Returns whether the cluster has an archive.
-async fn create(client: &Client, targets: &[Target<'_>], source: u64) -> Result<bool, Failure> {
-    let catalog = client.catalog().await.map_err(catalog_failure)?;
-    let (topology, first) = (catalog.topology(), targets[0].log);
+/// Creates the logs, unless an earlier run has.
+async fn create(
+    client: &Client,
+    topology: &Topology,
+    targets: &[Target<'_>],
+    source: u64,
+) -> Result<(), Failure> {
+    let first = targets[0].log;
     let mut names = Vec::from_iter(targets.iter().map(|it| it.name.clone()));
     // A log with the next number would become a partition of the topic.
     let topic = partition_of(&names[0]).filter(|_| names.len() > 1);
     let next = topic.map(|(topic, _)| log_name(topic, names.len() as i32));
+    for log in topology
+        .logs
+        .values()
+        .filter(|it| it.restoring == Some(source))
+    {
+        names.retain(|it| *it != log.name);
+    }
+    let next = next.filter(|_| names.len() == targets.len());
     for log in topology.logs.values() {
-        if log.restoring == Some(source) {
-            names.retain(|it| *it != log.name);
-        } else if names.iter().chain(&next).any(|it| *it == log.name) {
+        if names.iter().chain(&next).any(|it| *it == log.name) {
             let (cause, fix) = match log.restoring {
                 Some(_) => (
                     "is being restored from another backup or log",
@@ -167,7 +197,7 @@ async fn create(client: &Client, targets: &[Target<'_>], source: u64) -> Result<
             .with_settings(settings.collect());
         client.apply(&change).await.map_err(catalog_failure)?;
     }
-    Ok(topology.archive.is_some())
+    Ok(())
 }
 
 async fn copy(

@@ -75,9 +75,15 @@ impl Backup {
             .any(|it| it.name == name)
     }
 
-    /// Identifies a log of this backup while it is being restored. It is not 0.
-    pub(crate) fn source(&self, first: GroupId) -> u64 {
-        let log = crc32c(format!("{}/{first}", self.manifest.cluster_id).as_bytes());
+    /// Marks the logs that are being restored from this backup. It is not 0. Those that keep their names share
+    /// one, so that a topic's restore can continue by partition.
+    pub(crate) fn source(&self, name: &str, new_name: &str) -> u64 {
+        let renaming = if name == new_name {
+            String::new()
+        } else {
+            format!("{name}/{new_name}")
+        };
+        let log = crc32c(format!("{}/{renaming}", self.manifest.cluster_id).as_bytes());
         self.manifest.written_ms << 32 | u64::from(log | 1)
     }
 

@@ -45,9 +45,16 @@ impl Store {
         creates: bool,
         timeout: Duration,
     ) -> Result<Self, Failure> {
+        Self::open_with(location, creates, Retry::new(timeout, timeout)).await
+    }
+
+    pub(super) async fn open_with(
+        location: &str,
+        creates: bool,
+        retry: Retry,
+    ) -> Result<Self, Failure> {
         let (objects, retry, root) = match location.split_once("://") {
             Some((scheme, path)) if scheme.eq_ignore_ascii_case("s3") => {
-                let retry = Retry::new(timeout);
                 (s3::open(path, &retry).await?, Some(Arc::new(retry)), None)
             }
             // What an earlier release has written there can still be read.

@@ -219,8 +219,14 @@ async fn restore_log(
     global: &Global,
 ) -> Result<Exit, Failure> {
     let (backup, mut warnings) = (choice.open(global).await?, Vec::new());
-    let targets = import::select(&backup, name, new_name)?;
-    let size = import::restore(&connect(global).await?, &backup, &targets, &mut warnings).await?;
+    let mut targets = import::select(&backup, name, new_name)?;
+    let size = import::restore(
+        &connect(global).await?,
+        &backup,
+        &mut targets,
+        &mut warnings,
+    )
+    .await?;
     warn(&warnings);
     let id = backup.manifest.name();
     let logs = targets.iter().map(
@@ -249,7 +255,7 @@ fn leave_out(backup: &mut Backup, args: &RestoreArgs) -> Result<(), Failure> {
                     .iter()
                     .map(|it| it.group),
             );
-            let source = is_deferred.then(|| backup.source(groups[0]));
+            let source = is_deferred.then(|| backup.source(name, name));
             groups
                 .iter()
                 .for_each(|it| backup.catalog.set_restoring(*it, source));

@@ -268,11 +268,11 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
     let mut restored = Fleet::restore(&fleet.dir("backup").url(), &[unused_address()], "--defer a");
     restored.serve("n1", "");
     restored.await_health();
-    eventually("the probe passes", || restored.succeeds(&set));
     restored.run(&format!(
         "backup restore-log {} a",
         fleet.dir("backup").url()
     ));
+    eventually("the probe passes", || restored.succeeds(&set));
     await_eviction(&restored, "a");
     assert_eq!(restored.run("read a"), "9\n6\n3\n2\n");
     restored.run("log delete a b --yes");
@@ -291,5 +291,15 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
     eventually("the garbage is deleted", || {
         objects(&archive, ".").len() == 3
     });
+
+    // The archive moves only to a whole copy.
+    fleet.run("log alter a --tier=off");
+    let (moved, last) = (fleet.dir("moved"), objects(&archive, ".").remove(2));
+    succeed(command("cp", "-a").arg(&archive).arg(&moved), "");
+    std::fs::remove_file(moved.join(&last)).unwrap();
+    let set = format!("cluster set --archive {}", moved.url());
+    await_failure(&fleet, &set, "moved lacks");
+    std::fs::rename(archive.join(&last), moved.join(&last)).unwrap();
+    eventually("it moves", || fleet.succeeds(&set));
     assert_eq!(fleet.run("read a"), "6\n3\nother\n");
 }

@@ -35,6 +35,8 @@ pub(super) async fn open(path: &str, retry: &Retry) -> Result<Arc<dyn ObjectStor
     // An error means that it is installed already.
     let _ = provider.install_default();
     let (builder, source) = Environment::new(std::env::vars_os()).configure()?;
+    // Not all stores have DeleteObjects.
+    let builder = builder.with_disable_bulk_delete(true);
     let bucket = builder.with_bucket_name(bucket).build();
     let bucket = bucket.map_err(|it| invalid(it.to_string()))?;
     // They are cached. Otherwise a failure would look like one of the bucket.

@@ -20,15 +20,18 @@ const PAUSE_MAX: Duration = Duration::from_secs(3);
 pub(in crate::backup) struct Retry {
     /// How long a request may keep failing.
     timeout: Duration,
+    /// The longest wait for the answer to a small request.
+    answer_timeout: Duration,
     /// The time for a first attempt. It grows on a slow link.
     first_limit: Mutex<Duration>,
 }
 
 impl Retry {
-    pub(in crate::backup) fn new(timeout: Duration) -> Self {
+    pub(in crate::backup) fn new(timeout: Duration, answer_timeout: Duration) -> Self {
         let first_limit = Mutex::new((timeout / 3).max(PAUSE_MIN));
         Self {
             timeout,
+            answer_timeout,
             first_limit,
         }
     }
@@ -43,7 +46,7 @@ impl Retry {
         F: Future<Output = Result<T, Error>>,
     {
         let first_limit = || self.first_limit.lock().expect("a panic aborts the process");
-        let limit_max = (self.timeout).saturating_add(Duration::from_secs(size / RATE_MIN));
+        let limit_max = (self.answer_timeout).saturating_add(Duration::from_secs(size / RATE_MIN));
         let mut limit = limit_max.min(*first_limit());
         let (mut pause, mut failed_at) = (PAUSE_MIN, None);
         loop {
@@ -82,7 +85,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_request_may_take_longer_than_the_timeout_but_none_takes_for_ever() {
-        let retry = Retry::new(Duration::from_millis(100));
+        let retry = Retry::new(Duration::from_millis(100), Duration::from_millis(100));
         let slow = || async {
             sleep(Duration::from_millis(300)).await;
             Ok(())

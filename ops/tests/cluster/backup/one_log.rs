@@ -9,7 +9,7 @@ use crate::nodes::{eventually, unused_address};
 
 #[test]
 fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
-    let mut fleet = Fleet::start(3, "--logs large,trimmed,emptied,empty");
+    let mut fleet = Fleet::start(3, "--logs large,trimmed,emptied,empty,t-0,t-1,t-2");
     fleet.change("log alter large --max-record-size 8MiB");
     fleet.run("log create compacted --compact --max-compaction-lag 1ms");
     fleet.run("append large --count 5 --size 5MB");
@@ -27,6 +27,7 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
     eventually("it is compacted", || {
         fleet.run("read compacted") == "3\n4\n5\n"
     });
+    fleet.feed("append t-1", "1\n");
     fleet.run("backup create b");
     let contents = |fleet: &Fleet, log: &str| {
         let it = fleet.json(&format!("log describe {log}"));
@@ -73,7 +74,7 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
     let mut partial = Fleet::restore(
         &location.url(),
         &[unused_address()],
-        "--exclude large --defer compacted",
+        "--exclude large --defer compacted,t",
     );
     partial.serve("n1", "");
     partial.fails(5, "read large", "large");
@@ -82,6 +83,14 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
         partial.run("read compacted") + &partial.run("read trimmed"),
         "3\n4\n5\nb\n"
     );
+    // A deferred topic may grow, and come back by partition.
+    partial.run("log create t-3");
+    partial.run(&format!("backup restore-log {} t-0", location.url()));
+    partial.run("backup create early");
+    let warning = &partial.json("backup restore-log early t --as u")["warnings"][0];
+    assert_eq!(warning, "the backup has left out partition t-1");
+    partial.run(&format!("backup restore-log {} t", location.url()));
+    assert_eq!(partial.run("read t-1"), "1\n");
     drop(partial);
 
     // The restore continues, also after its leader has died.

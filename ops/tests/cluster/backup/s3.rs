@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::assert_fails;
 use crate::fleet::Fleet;
-use crate::nodes::{CURRENT, command, succeed};
+use crate::nodes::{CURRENT, command, eventually, skip_journal_fill, start, succeed};
 
 const CREDENTIALS: &str = r#"{"AccessKeyId":"lent","SecretAccessKey":"s","Token":"t","Expiration":"2999-01-01T00:00:00Z"}"#;
 
@@ -174,6 +175,33 @@ impl State {
             },
         }
     }
+}
+
+#[test]
+fn a_log_is_archived_although_listings_take_seconds() {
+    let is_slow = Arc::new(AtomicBool::new(false));
+    let delays = Arc::clone(&is_slow);
+    let mock = Mock::start(move |request, state| match &*request.method {
+        "DELETE" => state
+            .objects
+            .remove(&request.path)
+            .map(|_| Fault::Refuse(200, "")),
+        _ => (delays.load(Ordering::Relaxed) && request.path.contains("claims"))
+            .then_some(Fault::Delay(Duration::from_millis(3200))),
+    });
+    let mut fleet = Fleet::init(1, "--logs a --shards 1");
+    skip_journal_fill(&fleet.dir("n1"));
+    let mut serve = mock.configure(fleet.command("serve n1 --spin never"));
+    serve.envs([("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "s")]);
+    fleet.running.insert("n1".into(), start(&mut serve));
+    eventually("the probe passes", || {
+        fleet.succeeds("cluster set --archive s3://b")
+    });
+    fleet.run("log alter a --tier --local-retain-for 0s");
+    is_slow.store(true, Ordering::Relaxed);
+    fleet.feed("append a", "a\n");
+    crate::tiering::await_eviction(&fleet, "a");
+    assert_eq!(fleet.run("read a"), "a\n");
 }
 
 #[test]
