@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, BrokerId};
 use kafka_protocol::protocol::StrBytes;
-use ringwood_core::catalog::access::Direction;
 use ringwood_net::security::{Principal, handshake_failure};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
@@ -60,6 +59,8 @@ struct Connection<'a> {
     peer: IpAddr,
     port: Arc<Port>,
     allowance: Semaphore,
+    /// A request may be waiting for its quota, so the connection is not idle.
+    is_admitting: Cell<bool>,
 }
 
 /// A request that waits for its turn.
@@ -154,6 +155,7 @@ async fn serve_requests(
         peer: login.peer,
         port: Arc::clone(&login.port),
         allowance: Semaphore::new(ALLOWANCE),
+        is_admitting: Cell::new(false),
     };
     let (queue, queued) = mpsc::channel(PIPELINE_COUNT_MAX);
     let (connected, disconnected) = oneshot::channel::<()>();
@@ -194,7 +196,7 @@ impl Connection<'_> {
         queue: mpsc::Sender<Box<Queued<'a>>>,
     ) -> Option<()> {
         let (broker, mut producer) = (self.broker, Producer::new(&self.broker.memory.producers));
-        let mut enlisted = Enlisted::default();
+        let (mut enlisted, mut overdue_at) = (Enlisted::default(), None);
         let mut reader = BufReader::with_capacity(ALLOWANCE, reader);
         loop {
             let size = reader.read_u32().await.ok()? as usize;
@@ -215,14 +217,12 @@ impl Connection<'_> {
             self.transfer(&owner, 0, reader.read_exact(head)).await?;
             let mut metered = None;
             if let Some((direction, client)) = classify(head).filter(|_| !is_token) {
+                let (user, start) = (login.user(broker)?, Instant::now());
+                self.is_admitting.set(true);
                 metered = broker
-                    .meter(direction, login.user(broker)?, &client, size)
+                    .meter(direction, user, &client, head, size, &mut overdue_at)
                     .await;
-                if direction == Direction::Produce
-                    && metered.as_ref().is_some_and(|it| it.is_overdue)
-                {
-                    return self.refuse("a Produce request has waited 60 s for its quota");
-                }
+                producer.on_metered(metered.as_ref(), start.elapsed());
             }
             let reserved = if is_token { size.min(ALLOWANCE) } else { size };
             let mut memory = self.reserve(reserved, login.owner().as_ref()).await?;
@@ -270,6 +270,7 @@ impl Connection<'_> {
                 memory,
             };
             queue.send(Box::new(queued)).await.ok()?;
+            self.is_admitting.set(false);
         }
     }
 
@@ -328,7 +329,10 @@ impl Connection<'_> {
         loop {
             let next = tokio::select! {
                 biased;
-                next = timeout(IDLE_TIMEOUT, queued.recv()) => next.ok()??,
+                next = timeout(IDLE_TIMEOUT, queued.recv()) => match next {
+                    Err(_) if self.is_admitting.get() => continue,
+                    next => next.ok()??,
+                },
                 true = Announced::has_stalled(announced.take()) => return None,
             };
             let Queued {

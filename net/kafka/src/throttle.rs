@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use kafka_protocol::messages::ApiKey;
 use ringwood_core::catalog::access::{ANONYMOUS, Direction, Quota};
 use tokio::time::sleep;
@@ -16,6 +16,7 @@ use tokio::time::sleep;
 use self::bucket::{Bucket, Buckets};
 use crate::access::User;
 use crate::memory::Owner;
+use crate::wire::request::decode_header;
 use crate::{Broker, Counted, lock};
 
 /// The start of a request that is read before it is admitted. It holds any client id that a quota can name.
@@ -24,8 +25,10 @@ pub(crate) const HEAD_SIZE: usize = 320;
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A Fetch then gets an empty response, well before its client gives up.
 const FETCH_WAIT_MAX: Duration = Duration::from_secs(10);
-/// By then a producer has sent the request again on another connection, so this one is closed.
-const PRODUCE_WAIT_MAX: Duration = Duration::from_secs(60);
+/// A shorter timeout in a Produce request counts as this.
+const PRODUCE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+/// A request that is read this soon after an overdue one has waited behind it.
+const BACKLOG_TIME: Duration = Duration::from_secs(1);
 /// A waiting request looks up its quota this often.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -62,19 +65,34 @@ pub(crate) fn classify(mut head: &[u8]) -> Option<(Direction, Cow<'_, str>)> {
     ))
 }
 
+/// How long a Produce request may wait. After that, its producer sends it again, and the old copies would use up
+/// its quota and its connections. `None` with `acks=0`, which is never sent again, or if `head` does not say.
+fn produce_timeout(head: &[u8]) -> Option<Duration> {
+    let (_, mut r) = decode_header(Bytes::copy_from_slice(head)).ok()?;
+    let (_id, acks, millis) = (r.nullable_string()?, r.i16()?, r.i32()?);
+    (acks != 0).then(|| Duration::from_millis(millis.max(0) as u64).max(PRODUCE_TIMEOUT_MIN))
+}
+
 impl Broker {
     /// Waits for a request's turn. A Produce is charged its `size` then. `None` if it has no quota.
+    /// `overdue_at` is when a request of its connection last waited in vain.
     pub(crate) async fn meter(
         &self,
         direction: Direction,
         user: &User,
         client: &str,
+        head: &[u8],
         size: usize,
+        overdue_at: &mut Option<Instant>,
     ) -> Option<Metered> {
         let lookup = || (self.security.policy()).quota(direction, &user.principal, client);
         let (mut quota, start) = (lookup()?, Instant::now());
+        let is_backlog = overdue_at.is_some_and(|it| start < it + BACKLOG_TIME);
         let (size, wait_max) = match direction {
-            Direction::Produce => (size, PRODUCE_WAIT_MAX),
+            Direction::Produce => match produce_timeout(head) {
+                Some(_) if is_backlog => (size, Duration::ZERO),
+                timeout => (size, timeout.unwrap_or(Duration::MAX)),
+            },
             Direction::Fetch => (0, FETCH_WAIT_MAX),
         };
         loop {
@@ -97,6 +115,9 @@ impl Broker {
             };
             if debt.is_some() || start.elapsed() >= wait_max {
                 let (debt, is_overdue) = (debt.unwrap_or(PAUSE_MAX), debt.is_none());
+                if is_overdue && !is_backlog && direction == Direction::Produce {
+                    *overdue_at = Some(Instant::now());
+                }
                 return Some(Metered {
                     direction,
                     quota,
@@ -162,7 +183,6 @@ impl Metered {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::request::decode_header;
 
     #[test]
     fn the_head_of_any_request_is_classified_as_its_header_is_decoded() {

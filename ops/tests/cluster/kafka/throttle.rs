@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::{FetchRequest, MetadataRequest};
 use ringwood_core::catalog::Change;
 use ringwood_core::catalog::access::{AccessChange, Direction, Entity, Selector};
@@ -64,6 +65,29 @@ async fn a_debt_holds_back_all_connections_of_a_client_until_its_quota_is_raised
     }
     assert!(metric("throttle_seconds_total{direction=\"produce\"}") >= 10.0);
 
+    // These requests outlast their timeouts during the fetches below.
+    set("test", Direction::Produce, Some(1 << 30)).await;
+    first.call(9, &write);
+    set("test", Direction::Produce, Some(20)).await;
+    let end = first.produce("t", 0, record(vec![0; 100_000])).base_offset + 1;
+    let [mut mixed, mut gone] = [(); 2].map(|()| brokers.connect("n1"));
+    let numbered = |sequence| {
+        let mut it = record("numbered");
+        (it.producer_id, it.producer_epoch, it.sequence) = (7, 0, sequence);
+        produce("t", 0, it).with_timeout_ms(1)
+    };
+    let unanswered = produce("t", 0, record("x")).with_acks(0).with_timeout_ms(1);
+    for request in [
+        &numbered(0),
+        &numbered(1).with_timeout_ms(i32::MAX),
+        &unanswered,
+        &numbered(2),
+    ] {
+        mixed.send(9, request);
+    }
+    gone.send(9, &unanswered);
+    drop(gone);
+
     set("test", Direction::Fetch, Some(20)).await;
     let read = fetch("t", &[0], 1 << 20);
     let response = first.call(12, &read);
@@ -73,8 +97,21 @@ async fn a_debt_holds_back_all_connections_of_a_client_until_its_quota_is_raised
     assert!(response.responses.is_empty() && response.throttle_time_ms == 5000);
     assert_eq!(metric("throttled_requests_total{direction=\"fetch\"}"), 2.0);
     first.send(12, &read);
-    eventually("it waits", || metric("throttled_connections") == 1.0);
+    eventually("it waits", || metric("throttled_connections") == 3.0);
     set("test", Direction::Fetch, None).await;
     let response = first.receive::<FetchRequest>(12).unwrap();
     assert!(!response.responses.is_empty() && response.throttle_time_ms == 0);
+
+    for _ in 0..2 {
+        assert_eq!(mixed.produced().error_code, Code::RequestTimedOut.code());
+    }
+    // However long it waits, the third batch must not overtake those two.
+    std::thread::sleep(Duration::from_secs(5));
+    set("test", Direction::Produce, None).await;
+    assert_eq!(mixed.produced().error_code, Code::NotEnoughReplicas.code());
+    eventually("both records with acks=0 are stored", || {
+        first.call(12, &read).responses[0].partitions[0].high_watermark == end + 2
+    });
+    mixed.send(9, &numbered(0));
+    assert_eq!(mixed.produced().base_offset, end + 2);
 }
