@@ -76,6 +76,11 @@ impl Control {
                     self.notify();
                 }
                 Err(error) => {
+                    // A revocation must not wait for the disk, so the shards take it with the old topology.
+                    let old = self.published();
+                    let _ = self
+                        .on_disk(|_, shards| Ok(shards.set_topology(old).is_ok()))
+                        .await;
                     let text = format!("cannot apply the latest change to the cluster: {error}");
                     if self.publish_error.replace(Some(text.clone())).as_ref() != Some(&text) {
                         self.setup.notices.report(text);
