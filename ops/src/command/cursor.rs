@@ -102,6 +102,9 @@ impl<'a> Cursor<'a> {
         };
         let fault = |error| connect::fetch_failure(log, from, error);
         let opened = client.open_cursor(log, start, isolation(uncommitted)).await;
+        if matches!(opened, Err(FetchError::Unreachable)) {
+            refusal::require_admitted(client).await?;
+        }
         let (mut position, start) = opened.map_err(fault)?;
         position.check_grant().await.map_err(fault)?;
         Ok(Self {
