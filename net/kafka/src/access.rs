@@ -89,6 +89,11 @@ impl User {
         self.security.audit(audit::Kind::Denial, &self.actor, what);
     }
 
+    /// For a change that does not pass through the catalog.
+    pub(crate) fn report_change(&self, what: impl std::fmt::Display) {
+        self.security.audit(audit::Kind::Change, &self.actor, what);
+    }
+
     fn require(
         &self,
         is_allowed: bool,

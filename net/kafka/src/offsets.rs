@@ -201,6 +201,7 @@ impl Broker {
                 LATEST => partition.end().await.map_err(code_of)?,
                 _ => offset.cast_unsigned(),
             };
+            user.report_change(format_args!("request to trim {log} before {before}"));
             let start = partition.trim(before).await.map_err(code_of);
             lock(&self.starts).remove(&partition.id);
             start

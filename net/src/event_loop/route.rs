@@ -6,8 +6,8 @@ use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::frame::message::Message;
 use ringwood_core::frame::refusal::Refusal;
 use ringwood_core::frame::v2::{self, Received};
-use ringwood_core::frame::{Gate, Lane};
-use ringwood_core::id::{ConnectionId, Nanos, ShardId};
+use ringwood_core::frame::{self, Gate, Lane};
+use ringwood_core::id::{ConnectionId, GroupId, Nanos, ShardId};
 use ringwood_core::router::Router;
 use ringwood_core::router::guard::{Credential, Guard, Verdict};
 use ringwood_core::shard::{Effect, Effects, Input, Shard};
@@ -115,6 +115,16 @@ impl Routes<'_> {
                     if is_greeting && let Ok(Message::Hello(hello)) = frame.message() {
                         connection.reads_v2 = hello.version_max >= v2::VERSION;
                         connection.greeted_at = now;
+                    }
+                    if frame.kind() == frame::Kind::TrimRequest
+                        && let Ok(Message::TrimRequest(trim)) = frame.message()
+                        && let user @ Credential::Accepted(Principal::User(_)) =
+                            &connection.remote.credential
+                        && let Some(log) = guard.topology().logs.get(&GroupId(trim.group.into()))
+                    {
+                        let what =
+                            format_args!("request to trim {} before {}", log.name, trim.before);
+                        security.audit(Kind::Change, &actor(user, connection.address), what);
                     }
                     connection.account.on_frame(frame.payload().size());
                     router.step(

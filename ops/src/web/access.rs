@@ -1,10 +1,13 @@
 //! Applies the cluster's TLS and access rules to requests.
 
+use std::net::IpAddr;
+
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use axum::{Extension, Router};
+use ringwood_net::security::audit::{Actor, Kind};
 use ringwood_net::security::{Principal, Security};
 
 /// How a client has connected. Every request carries it.
@@ -18,7 +21,36 @@ pub(super) enum Transport {
 /// Restricts the existing routes to users who may run `status`, and adds the [`Principal`] to their
 /// requests.
 pub(super) fn restrict(routes: Router, security: Security) -> Router {
-    routes.route_layer(from_fn_with_state(security, check))
+    routes
+        .route_layer(from_fn_with_state(security.clone(), check))
+        .route_layer(from_fn_with_state(security, audit))
+}
+
+/// Records the refusals of [`check`] and of the routes.
+async fn audit(
+    State(security): State<Security>,
+    Extension(transport): Extension<Transport>,
+    Extension(from): Extension<IpAddr>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let uri = request.uri().clone();
+    let response = next.run(request).await;
+    let kind = match response.status() {
+        StatusCode::UNAUTHORIZED => Kind::FailedLogin,
+        StatusCode::FORBIDDEN => Kind::Denial,
+        _ => return response,
+    };
+    let principal = match &transport {
+        Transport::Tls(principal) => principal.as_ref(),
+        Transport::Plaintext => None,
+    };
+    // The other parameters may quote records.
+    let mut parameters = uri.query().unwrap_or_default().split('&');
+    let name = parameters.find(|it| matches!(it.split_once('='), Some(("log" | "name", _))));
+    let what = name.map_or(uri.path().into(), |it| format!("{}?{it}", uri.path()));
+    security.audit(kind, &Actor::new("http", principal, Some(from)), what);
+    response
 }
 
 async fn check(

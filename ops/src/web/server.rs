@@ -10,6 +10,7 @@ use axum::{Extension, Router};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use ringwood_net::security::audit::{Actor, Kind};
 use ringwood_net::security::{Security, handshake_failure};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -142,6 +143,7 @@ async fn open(stream: TcpStream, from: SocketAddr, security: Option<Security>, r
     let Ok(Ok(1)) = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await else {
         return;
     };
+    let routes = routes.layer(Extension(from.ip()));
     let tls = security.filter(|_| first == [TLS_HANDSHAKE]);
     let Some((config, security)) = tls.and_then(|it| Some((it.server_config()?, it))) else {
         return serve(stream, Transport::Plaintext, routes).await;
@@ -157,6 +159,11 @@ async fn open(stream: TcpStream, from: SocketAddr, security: Option<Security>, r
         }
         Ok(Err(error)) => {
             if let Some(cause) = handshake_failure(&error) {
+                security.audit(
+                    Kind::FailedLogin,
+                    &Actor::new("http", None, Some(from.ip())),
+                    &cause,
+                );
                 security.report_refusal("connection for HTTP", from.ip(), &cause);
             }
         }

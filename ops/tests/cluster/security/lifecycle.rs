@@ -43,7 +43,7 @@ fn subject(name: &str, unit: Option<&str>, hosts: &[&str]) -> rcgen::Certificate
 }
 
 /// Sends a request on an open HTTPS connection, and returns the response.
-fn get(stream: &mut Stream, path: &str) -> String {
+pub(super) fn get(stream: &mut Stream, path: &str) -> String {
     stream.write(format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n").as_bytes());
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {

@@ -80,7 +80,10 @@ impl Broker {
             let results = names.iter().filter(|name| seen.insert(*name)).map(|name| {
                 let result = user
                     .check_group(Operation::Delete, name)
-                    .and_then(|()| delete(name));
+                    .and_then(|()| delete(name))
+                    .inspect(|()| {
+                        user.report_change(format_args!("request to delete group {name}"))
+                    });
                 DeletableGroupResult::default()
                     .with_group_id(text(name))
                     .with_error_code(code(&result))

@@ -1,8 +1,12 @@
 //! What Kafka cannot be asked about: grants beside ACLs, restarts, and the audit trail. Also Kafka's tools.
 
 use kafka_protocol::ResponseError as Code;
+use kafka_protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsTopic,
+};
 use kafka_protocol::messages::{
-    AlterClientQuotasRequest, AlterUserScramCredentialsRequest, MetadataRequest,
+    AlterClientQuotasRequest, AlterUserScramCredentialsRequest, CreateAclsRequest,
+    DeleteGroupsRequest, DeleteRecordsRequest, MetadataRequest,
 };
 use ringwood_core::catalog::access::acl::CLUSTER_NAME;
 use rustix::process::Signal;
@@ -14,13 +18,18 @@ use crate::kafka::clients::built;
 use crate::kafka::oracle::java;
 use crate::kafka::raw::{Raw, record, text};
 use crate::nodes::{eventually, succeed, unused_address};
+use crate::security::lifecycle::get;
 use crate::security::logins::is_served;
 use crate::security::{log_of, secure_fleet, serve};
 
 /// A node with the topic `app`, and the address of its Kafka port.
 fn start() -> (Fleet, String) {
+    start_with("")
+}
+
+fn start_with(flags: &str) -> (Fleet, String) {
     let address = unused_address();
-    let flags = format!("--kafka {address} --log-format json");
+    let flags = format!("--kafka {address} --log-format json {flags}");
     (secure_fleet(1, "--logs app-0", &flags), address)
 }
 
@@ -106,7 +115,7 @@ fn what_cannot_be_enforced_is_refused_and_an_acl_opens_no_other_port() {
 }
 
 #[test]
-fn an_idle_connection_does_not_outlast_its_user() {
+fn no_idle_connection_late_request_or_failed_write_keeps_a_right() {
     let (fleet, address) = start();
     let admin = &mut connect(&fleet, &address);
     add_reader(admin, "bob");
@@ -116,6 +125,24 @@ fn an_idle_connection_does_not_outlast_its_user() {
     fleet.run("user delete bob --yes");
     add_reader(admin, "bob");
     assert!(!is_served(&mut idle));
+
+    let mut late = connect(&fleet, &address);
+    assert!(is_served(&mut late));
+    fleet.signal("n1", Signal::STOP);
+    let creations = vec![acl("late", Operation::Read, Kind::Topic, "app")];
+    late.send(3, &new!(CreateAclsRequest, creations: creations));
+    drop(late);
+    fleet.signal("n1", Signal::CONT);
+    fleet.run("cert issue --user bob");
+    fleet.run("user grant bob read --topics app");
+    assert!(!fleet.run("user list").contains("late"));
+
+    // The node cannot store the catalog, as when that has outgrown its file on a full disk.
+    let copy = fleet.dir("n1/catalog.copy");
+    std::fs::remove_file(&copy).unwrap();
+    std::fs::create_dir(&copy).unwrap();
+    fleet.run("user delete bob --yes");
+    fleet.fails(8, "read app-0 --tls-cert certs/bob.crt", "no grants");
 }
 
 #[test]
@@ -165,7 +192,7 @@ fn a_restarted_node_admits_nobody_from_its_old_catalog() {
     std::thread::scope(|scope| {
         let clients = ["old", "new"].map(|user| {
             let read = format!(
-                "read app-0 --timeout 3s --tls-cert certs/{user}.crt --endpoints {}",
+                "read app-0 --timeout 5s --tls-cert certs/{user}.crt --endpoints {}",
                 fleet.addresses["n3"]
             );
             [
@@ -174,6 +201,10 @@ fn a_restarted_node_admits_nobody_from_its_old_catalog() {
                     is_served(&mut Raw::connect_as(address, &fleet.dir("certs"), user))
                 }),
                 scope.spawn(move || {
+                    if user == "old" {
+                        fleet.fails(8, &read, "no grants");
+                        return false;
+                    }
                     let mut code = None;
                     eventually("the command is served or denied", || {
                         code = crate::feed(&mut fleet.command(&read), b"").status.code();
@@ -194,7 +225,8 @@ fn a_restarted_node_admits_nobody_from_its_old_catalog() {
 
 #[test]
 fn the_audit_trail_says_who_did_what_from_where_and_counts_what_it_drops() {
-    let (fleet, address) = start();
+    let http = unused_address();
+    let (fleet, address) = start_with(&format!("--http {http}"));
     let admin = &mut connect(&fleet, &address);
     add_reader(admin, "bob");
     admin.create("hidden", 1, 1, &[]);
@@ -210,6 +242,19 @@ fn the_audit_trail_says_who_did_what_from_where_and_counts_what_it_drops() {
     fleet.feed("user password eve", PASSWORD);
     as_eve("read app-0");
     as_eve("log create x");
+    let web = &mut Raw::connect_as(&http, &fleet.dir("certs"), "eve");
+    get(web, "/api/records?log=app-0");
+    get(&mut Raw::connect(&http), "/metrics");
+    fleet.run("append app-0 --count 2");
+    fleet.run("log trim app-0 --before 1");
+    let partitions = vec![new!(DeleteRecordsPartition, offset: 2)];
+    let topics = vec![new!(DeleteRecordsTopic, name: text("app"), partitions: partitions)];
+    admin.call(2, &new!(DeleteRecordsRequest, topics: topics));
+    fleet.run("consumer seek readers --topic app --to end --yes");
+    let deletion = new!(DeleteGroupsRequest, groups_names: vec![text("readers")]);
+    eventually("the group is deleted", || {
+        admin.call(2, &deletion).results[0].error_code == 0
+    });
     let events = || {
         let log = log_of(&fleet, "n1");
         let lines = log.lines().flat_map(serde_json::from_str::<Value>);
@@ -238,6 +283,11 @@ fn the_audit_trail_says_who_did_what_from_where_and_counts_what_it_drops() {
     await_event("change", "native", Some("admin"), "grant eve read");
     await_event("denial", "native", Some("eve"), "'read' on log app-0");
     await_event("denial", "native", Some("eve"), "'admin' on log x");
+    await_event("denial", "http", Some("eve"), "/api/records?log=app-0");
+    await_event("failed_login", "http", None, "/metrics");
+    await_event("change", "native", Some("admin"), "trim app-0 before 1");
+    await_event("change", "kafka", Some("admin"), "trim app-0 before 2");
+    await_event("change", "kafka", Some("admin"), "delete group readers");
 
     for _ in 0..500 {
         bob.produce("a\n\"b", 0, record("x"));
