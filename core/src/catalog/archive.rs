@@ -20,6 +20,9 @@ pub struct StorageChange {
     /// The new [`Log::restoring`]. 0 ends the restore.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) restoring: Option<u64>,
+    /// The end in the backup of a log that is being restored.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) restored_end: Option<u64>,
 }
 
 impl StorageChange {
@@ -120,6 +123,11 @@ impl Catalog {
     pub(super) fn change_storage(&mut self, group: GroupId, change: StorageChange) {
         self.alter(group, |log| {
             log.tiering = log.tiering.changed(change.tiering);
+            if let Some((point, end)) = log.restores.last_mut().zip(change.restored_end)
+                && log.restoring.is_some()
+            {
+                point.offset = end;
+            }
             if log.tiering.is_on() {
                 // Explicit limits keep the nodes' own `--retain` flags away.
                 log.retention.get_or_insert_default();

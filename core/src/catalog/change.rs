@@ -287,6 +287,13 @@ impl LogOptions {
         self
     }
 
+    /// Where readers of an earlier log with this name continue, once it is restored.
+    #[doc(hidden)]
+    pub fn restored_end(mut self, end: u64) -> Self {
+        self.storage.restored_end = Some(end);
+        self
+    }
+
     /// Gives a new log the settings of this one, except for its replicas.
     #[doc(hidden)]
     pub fn like(log: &Log) -> Self {
@@ -298,7 +305,7 @@ impl LogOptions {
             record_size_max: log.record_size_max,
             storage: StorageChange {
                 tiering: log.tiering,
-                restoring: None,
+                ..StorageChange::default()
             },
             ..Self::default()
         }

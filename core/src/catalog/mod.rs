@@ -62,7 +62,8 @@ pub use crate::limits::NODE_COUNT_MAX;
 use crate::limits::SHARD_COUNT_MAX;
 pub use crate::topology::era_of;
 use crate::topology::{
-    CATALOG, CATALOG_NAME, Compaction, Level, Log, Node, Topology, is_default, replication_factor,
+    CATALOG, CATALOG_NAME, Compaction, Level, Log, Node, RestorePoint, Topology, is_default,
+    replication_factor,
 };
 
 /// Operations kept for `member history`.
@@ -385,7 +386,10 @@ impl Catalog {
                 let first = self.topology.next_group;
                 self.check_settings(first, &settings)?;
                 let checked = self.check_new_logs(&nodes, &logs, compaction)?;
+                let epoch = storage.restoring.map(|_| self.next_epoch(time));
                 for (mut log, NewLog(.., places)) in checked.into_iter().zip(&logs) {
+                    log.restores
+                        .extend(epoch.map(|it| RestorePoint::new(it, 0)));
                     log.has_spare = has_spare;
                     if is_assigned {
                         log.assigned = nodes.in_order(places).expect("they are checked");

@@ -79,6 +79,12 @@ impl Catalog {
         self.instance != other.instance && self.instance.min(other.instance) > 0
     }
 
+    /// The highest token that a lease has had.
+    #[must_use]
+    pub fn last_token(&self) -> u64 {
+        self.leases.handovers().0
+    }
+
     /// Deletes the logs that a backup does not hold.
     pub fn retain_logs(&mut self, is_held: impl Fn(GroupId) -> bool) {
         let groups = self.user_logs().map(|(group, _)| group);

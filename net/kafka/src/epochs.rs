@@ -11,6 +11,7 @@ use kafka_protocol::messages::OffsetForLeaderEpochResponse;
 use kafka_protocol::messages::offset_for_leader_epoch_response::{
     EpochEndOffset, OffsetForLeaderTopicResult,
 };
+use ringwood_core::id::GroupId;
 use ringwood_core::raft::FORGOTTEN_TERM_COUNT;
 use ringwood_core::topology::{CATALOG, Log, RestorePoint, Topology};
 
@@ -58,10 +59,11 @@ fn end_of(restores: &[RestorePoint], current: i32, epoch: i32) -> Option<(i32, u
 }
 
 impl Broker {
-    /// The epoch of the cluster's last restore or recovery.
-    pub(crate) fn restore_epoch(&self) -> i32 {
+    /// The epoch of the last restore or recovery of the cluster, or of one of these logs.
+    pub(crate) fn restore_epoch<'a>(&self, logs: impl IntoIterator<Item = &'a GroupId>) -> i32 {
         let topology = self.topology();
-        (topology.logs.get(&CATALOG)).map_or(0, |it| of_records(&it.restores))
+        let logs = (logs.into_iter().chain([&CATALOG])).filter_map(|it| topology.logs.get(it));
+        logs.map(|it| of_records(&it.restores)).max().unwrap_or(0)
     }
 
     pub(crate) fn restores(&self, log: &str) -> Vec<RestorePoint> {
@@ -80,7 +82,9 @@ impl Broker {
         (known, epoch): (i32, i32),
         asked_at: Instant,
     ) -> Result<Option<(i32, u64)>, Code> {
-        if log.restores.is_empty() || known < 0 && epoch < 0 {
+        if log.restoring.is_some() {
+            return Err(Code::NotLeaderOrFollower);
+        } else if log.restores.is_empty() || known < 0 && epoch < 0 {
             return Ok(None);
         }
         let in_term = |term| leader_epoch(&self.topology(), log, term);

@@ -279,9 +279,6 @@ impl Response<'_> {
         let log = broker.log_of_group(group).await;
         let mut cut = Ok(None);
         if let Some(log) = &log {
-            if log.restoring.is_some() {
-                return Err(Code::NotLeaderOrFollower);
-            }
             let (epochs, asked_at) = ((known, position.fetched_epoch), self.asked_at.into_std());
             cut = broker.check_epochs(log, epochs, asked_at).await;
             it.format.leader_epoch = epochs::of_records(&log.restores);

@@ -76,18 +76,10 @@ pub(crate) async fn restore(
         left_out.filter(|it| topic(it).is_some() && topic(it) == topic(&targets[0].log.name));
     warnings.extend(left_out.map(|it| format!("the backup has left out partition {it}")));
     let catalog = client.catalog().await.map_err(catalog_failure)?;
-    let marks = BTreeMap::from_iter(
-        catalog
-            .topology()
-            .logs
-            .values()
-            .map(|it| (&it.name, it.restoring)),
-    );
-    if targets
-        .iter()
-        .any(|it| marks.get(&it.name) == Some(&Some(source)))
-    {
-        let finished = targets.extract_if(.., |it| marks.get(&it.name) == Some(&None));
+    let existing = BTreeMap::from_iter(catalog.topology().logs.values().map(|it| (&it.name, it)));
+    let mark = |it: &Target<'_>| existing.get(&it.name).map(|log| log.restoring);
+    if targets.iter().any(|it| mark(it) == Some(Some(source))) {
+        let finished = targets.extract_if(.., |it| mark(it) == Some(None));
         warnings.extend(finished.map(|it| format!("{} exists, and stays as it is", it.name)));
     }
     let (targets, has_archive) = (&targets[..], catalog.topology().archive.is_some());
@@ -106,14 +98,26 @@ pub(crate) async fn restore(
             .await
             .map_err(unfinished)
     };
-    let settings = |it: &Target<'_>| (LogOptions::like(it.log), it.log.kept.is_some());
+    // A log that has its settings keeps them, because an operator may have changed them since.
+    let is_blank = |it: &Target<'_>| {
+        existing.get(&it.name).is_none_or(|log| {
+            LogOptions::like(log) == LogOptions::like(&Log::default())
+                || it.log.kept.is_some() && log.kept.is_none()
+        })
+    };
+    let settings = |it: &Target<'_>| {
+        (
+            LogOptions::like(it.log),
+            it.log.kept.is_some(),
+            is_blank(it),
+        )
+    };
     for alike in targets.chunk_by(|a, b| settings(a) == settings(b)) {
-        let ((options, has_kept), log) = (settings(&alike[0]), alike[0].log);
-        // A deferred log is tiered already, and waits for an archive.
-        let mut logs = catalog.topology().logs.values();
-        let may_tier = has_archive || logs.any(|it| it.name == alike[0].name && it.tiering.is_on());
-        let options = options.tier(may_tier && log.tiering.is_on());
-        alter(alike, options.compact(has_kept)).await?;
+        let ((options, has_kept, is_blank), log) = (settings(&alike[0]), alike[0].log);
+        if is_blank {
+            let options = options.tier(has_archive && log.tiering.is_on());
+            alter(alike, options.compact(has_kept)).await?;
+        }
         if has_kept && !log.compaction.is_on() {
             alter(alike, LogOptions::default().compact(false)).await?;
         }
@@ -127,6 +131,22 @@ pub(crate) async fn restore(
             .find(|(_, log)| log.name == it.name);
         let deleted = || Failure::new(Exit::Refused, format!("{} was deleted meanwhile", it.name));
         let (&group, log) = found.ok_or_else(deleted)?;
+        let (end, mut fence) = (
+            backup.manifest.logs[&it.group].end,
+            backup.manifest.logs[&it.group].fence,
+        );
+        if catalog.last_token() < fence && fence <= backup.catalog.last_token() {
+            warnings.push(format!(
+                "{} loses its fencing token {fence}, which this cluster's leases have not reached",
+                it.name
+            ));
+            fence = 0;
+        }
+        alter(
+            std::slice::from_ref(it),
+            LogOptions::default().restored_end(end),
+        )
+        .await?;
         for (from, to) in it
             .log
             .kept
@@ -134,7 +154,7 @@ pub(crate) async fn restore(
             .into_iter()
             .chain([(it.group, group)])
         {
-            size += copy(client, backup, from, to, source).await?;
+            size += copy(client, backup, from, to, source, fence).await?;
         }
     }
     alter(targets, LogOptions::default().restoring(None)).await?;
@@ -206,10 +226,11 @@ async fn copy(
     from: GroupId,
     group: GroupId,
     source: u64,
+    fence_max: u64,
 ) -> Result<u64, Failure> {
     let (copy, mut node, mut size) = (&backup.manifest.logs[&from], 0, 0);
     let mut send = async |blocks: &[Block<'_>], first: u64| {
-        let (start, fence) = (copy.start, copy.fence);
+        let (start, fence) = (copy.start, copy.fence.min(fence_max));
         let request = Import {
             group,
             source,

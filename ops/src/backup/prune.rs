@@ -57,12 +57,14 @@ pub(crate) async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pr
         );
     };
     let kept = choose(store, &inventory.names, keep, latest.min(now())).await?;
-    let mut has_whole_backup = false;
+    let (mut has_whole_backup, mut left_out) = (false, None);
     for name in kept.iter().rev() {
         let manifest = inventory.load(name).await.map_err(explain)?;
         let damage =
             (manifest.logs.iter()).find_map(|(group, copy)| sizes.damage(store, *group, copy));
         if manifest.catalog.is_some() {
+            let left_out = left_out.get_or_insert_with(|| manifest.left_out.clone());
+            left_out.retain(|log| manifest.left_out.contains(log));
             has_whole_backup |= damage.is_none();
             (it.warnings).extend(damage.map(|cause| format!("backup {name} is damaged: {cause}")));
         }
@@ -74,6 +76,10 @@ pub(crate) async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pr
             .fix("run 'ringwood backup create' first; nothing was deleted"));
     }
     (it.kept, it.deleted) = ids.into_iter().cloned().partition(|id| kept.contains(id));
+    if let Some(logs) = left_out.filter(|logs| !logs.is_empty() && !it.deleted.is_empty()) {
+        it.warnings
+            .push(format!("no remaining backup has {}", logs.join(", ")));
+    }
     if !is_dry {
         // A run's announcement goes before its complete manifest, and a format 1 manifest before its parent.
         let (dead, is_format_1) = (

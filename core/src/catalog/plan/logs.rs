@@ -176,7 +176,10 @@ impl Planner<'_> {
         for group in groups {
             let log = &catalog.topology.logs[group];
             catalog.check_storage(&log.name, log, change, options.compaction.is_on())?;
-            if log.tiering.changed(change.tiering) != log.tiering || change.restoring.is_some() {
+            if log.tiering.changed(change.tiering) != log.tiering
+                || change.restoring.is_some()
+                || log.restoring.and(change.restored_end).is_some()
+            {
                 changed.push(*group);
             }
         }

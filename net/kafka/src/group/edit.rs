@@ -116,8 +116,8 @@ impl Broker {
         let mut is_changed = false;
         let change = self.coordinator.with(|groups| {
             groups.backlog.add_cut();
-            apply(&self.client, groups, name, edit, self.restore_epoch())
-                .inspect(|()| is_changed = true)
+            let epoch = self.restore_epoch(self.topology().logs.keys());
+            apply(&self.client, groups, name, edit, epoch).inspect(|()| is_changed = true)
         });
         match change.await {
             Err(_) if is_changed => Err(Code::RequestTimedOut),

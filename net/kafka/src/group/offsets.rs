@@ -33,7 +33,7 @@ pub(super) struct Committed {
     /// release 0.1.2.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(super) time: i64,
-    /// The epoch of the cluster's last restore or recovery when it was sent.
+    /// The epoch of the last restore or recovery of its cluster or log when it was sent.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(super) restore_epoch: i32,
 }

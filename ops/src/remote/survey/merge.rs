@@ -135,7 +135,7 @@ fn log(group: u32, name: &str, reports: &LogReports<'_>, index: &Index<'_>) -> L
         leader: leader.or(named).map(|id| index.name_of(id)),
         commit: most_committed.map(|it| Wide(it.commit)),
         end_offset: most_committed.map(|it| Wide(it.end_offset)),
-        first_offset: most_committed.map(|it| Wide(it.first_offset)),
+        first_offset: reports.own().map(|it| it.first_offset).max().map(Wide),
         size_bytes: None,
         replicas: positions.into_iter().map(replica).collect(),
     }

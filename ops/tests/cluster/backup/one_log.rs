@@ -27,6 +27,7 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
     eventually("it is compacted", || {
         fleet.run("read compacted") == "3\n4\n5\n"
     });
+    fleet.run("log alter t-1 --retain-size 1GB");
     fleet.feed("append t-1", "1\n");
     fleet.run("backup create b");
     let contents = |fleet: &Fleet, log: &str| {
@@ -85,12 +86,37 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
     );
     // A deferred topic may grow, and come back by partition.
     partial.run("log create t-3");
+    partial.run("log alter t-1 --retain-size 7GB");
     partial.run(&format!("backup restore-log {} t-0", location.url()));
     partial.run("backup create early");
     let warning = &partial.json("backup restore-log early t --as u")["warnings"][0];
     assert_eq!(warning, "the backup has left out partition t-1");
     partial.run(&format!("backup restore-log {} t", location.url()));
     assert_eq!(partial.run("read t-1"), "1\n");
+    assert!(
+        partial.json("log describe t-1")["retention"]
+            .to_string()
+            .contains("7000000000")
+    );
+    let token = &partial.json("lease acquire l --holder h --ttl 5s")["token"];
+    partial.feed(
+        &format!("append u-0 --fence {}", token.as_str().unwrap()),
+        "1\n",
+    );
+    partial.run("backup create early --exclude t");
+    let warning = &partial.json("backup prune early --keep 1")["warnings"][0];
+    assert!(
+        warning
+            .as_str()
+            .unwrap()
+            .starts_with("no remaining backup has t-0")
+    );
+    // The other cluster's tokens would lock out this one's leaseholders.
+    fleet.run(&format!(
+        "backup restore-log {} u-0",
+        partial.dir("early").url()
+    ));
+    fleet.feed("append u-0 --fence 1", "2\n");
     drop(partial);
 
     // The restore continues, also after its leader has died.

@@ -70,7 +70,7 @@ impl Broker {
             leader_epoch: commit.leader_epoch,
             order: 0,
             time: 0,
-            restore_epoch: self.restore_epoch(),
+            restore_epoch: self.restore_epoch([&log]),
         })
     }
 
