@@ -196,7 +196,7 @@ impl Connection<'_> {
         queue: mpsc::Sender<Box<Queued<'a>>>,
     ) -> Option<()> {
         let (broker, mut producer) = (self.broker, Producer::new(&self.broker.memory.producers));
-        let (mut enlisted, mut overdue_at) = (Enlisted::default(), None);
+        let (mut enlisted, mut produced) = (Enlisted::default(), None);
         let mut reader = BufReader::with_capacity(ALLOWANCE, reader);
         loop {
             let size = reader.read_u32().await.ok()? as usize;
@@ -220,9 +220,9 @@ impl Connection<'_> {
                 let (user, start) = (login.user(broker)?, Instant::now());
                 self.is_admitting.set(true);
                 metered = broker
-                    .meter(direction, user, &client, head, size, &mut overdue_at)
+                    .meter(direction, user, &client, size, &mut produced)
                     .await;
-                producer.on_metered(metered.as_ref(), start.elapsed());
+                producer.on_held(start.elapsed());
             }
             let reserved = if is_token { size.min(ALLOWANCE) } else { size };
             let mut memory = self.reserve(reserved, login.owner().as_ref()).await?;

@@ -29,7 +29,6 @@ use crate::memory::{Charge, LARGE_CHECK_COUNT, Owner, Pool};
 use crate::names::log_name;
 use crate::partition::Partition;
 use crate::settings::Rules;
-use crate::throttle::Metered;
 use crate::wire::request::{ByPartition, Produce, TopicRef};
 use crate::wire::{Code, Error, batch, code_of, status, text};
 use crate::{APPEND_TIMEOUT, Broker};
@@ -58,8 +57,6 @@ pub(crate) struct Producer {
     allows_zstd: bool,
     /// Its reply can name another leader.
     follows_leaders: bool,
-    /// Its timeout has passed while it waited for its quota.
-    is_overdue: bool,
     /// By log, producer id and epoch.
     streams: BTreeMap<(GroupId, u64, u32), Rc<Stream>>,
 }
@@ -216,14 +213,12 @@ impl Producer {
             added: Ok(()),
             allows_zstd: false,
             follows_leaders: false,
-            is_overdue: false,
             streams: BTreeMap::new(),
         }
     }
 
-    /// Precedes `submit`. No retry could arrive while the request waited, so that time does not age a failure.
-    pub(crate) fn on_metered(&mut self, metered: Option<&Metered>, waited: Duration) {
-        self.is_overdue = metered.is_some_and(|it| it.is_overdue);
+    /// No retry could arrive while a quota held the connection, so that time does not age a failure.
+    pub(crate) fn on_held(&self, waited: Duration) {
         if waited.as_millis() > 0 {
             for stream in self.streams.values() {
                 (stream.failed).update(|it| it.map(|(sequence, at)| (sequence, at + waited)));
@@ -308,10 +303,6 @@ impl Producer {
         let (owner, pool) = (Owner::Log(group), &broker.memory.appends);
         // Everything that can wait comes before the records are decompressed.
         let admit = timeout(APPEND_TIMEOUT, async {
-            if self.is_overdue {
-                let cause = "the request timed out while it waited for its quota";
-                return Err(Error::new(Code::RequestTimedOut, cause));
-            }
             if is_transactional {
                 self.added?;
             }

@@ -1,5 +1,5 @@
-//! Enforces quotas. While its bucket is in debt, a Produce or Fetch request stays in the socket, where it
-//! holds none of the memory budget. Responses tell the client how long to pause.
+//! Enforces quotas. As in Kafka (KIP-219), a Produce request is answered at once with the time to pause, and the
+//! connection's next one is held for that time. A held request stays in the socket, outside the memory budget.
 
 mod bucket;
 
@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use kafka_protocol::messages::ApiKey;
 use ringwood_core::catalog::access::{ANONYMOUS, Direction, Quota};
 use tokio::time::sleep;
@@ -16,19 +16,16 @@ use tokio::time::sleep;
 use self::bucket::{Bucket, Buckets};
 use crate::access::User;
 use crate::memory::Owner;
-use crate::wire::request::decode_header;
 use crate::{Broker, Counted, lock};
 
 /// The start of a request that is read before it is admitted. It holds any client id that a quota can name.
 pub(crate) const HEAD_SIZE: usize = 320;
-/// The longest pause that a client is told. Nothing could end it early when its quota is raised.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The longest pause that a consumer is told. Nothing could end it early when its quota is raised.
+const FETCH_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A Fetch then gets an empty response, well before its client gives up.
 const FETCH_WAIT_MAX: Duration = Duration::from_secs(10);
-/// A shorter timeout in a Produce request counts as this.
-const PRODUCE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
-/// A request that is read this soon after an overdue one has waited behind it.
-const BACKLOG_TIME: Duration = Duration::from_secs(1);
+/// Slows down a producer that reconnects to avoid its pauses. It was not told of this wait, and must not time out.
+const FIRST_PRODUCE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// A waiting request looks up its quota this often.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -46,9 +43,12 @@ pub(crate) struct Metered {
     bucket: Arc<Bucket>,
     /// The debt of its bucket, with this request.
     debt: Duration,
-    /// Its turn did not come in time, so it must not be executed.
+    /// Its turn did not come in time. A Fetch then gets no records.
     pub(crate) is_overdue: bool,
 }
+
+/// A bucket and its total at some moment. A request waits only for those bytes, so later ones cannot prolong the wait.
+pub(crate) struct Mark(Arc<Bucket>, u64);
 
 /// The direction and client id of a Produce or Fetch request. A longer id is cut off.
 pub(crate) fn classify(mut head: &[u8]) -> Option<(Direction, Cow<'_, str>)> {
@@ -65,58 +65,43 @@ pub(crate) fn classify(mut head: &[u8]) -> Option<(Direction, Cow<'_, str>)> {
     ))
 }
 
-/// How long a Produce request may wait. After that, its producer sends it again, and the old copies would use up
-/// its quota and its connections. `None` with `acks=0`, which is never sent again, or if `head` does not say.
-fn produce_timeout(head: &[u8]) -> Option<Duration> {
-    let (_, mut r) = decode_header(Bytes::copy_from_slice(head)).ok()?;
-    let (_id, acks, millis) = (r.nullable_string()?, r.i16()?, r.i32()?);
-    (acks != 0).then(|| Duration::from_millis(millis.max(0) as u64).max(PRODUCE_TIMEOUT_MIN))
-}
-
 impl Broker {
-    /// Waits for a request's turn. A Produce is charged its `size` then. `None` if it has no quota.
-    /// `overdue_at` is when a request of its connection last waited in vain.
+    /// Waits for a request's turn. A Produce is charged its `size` then. `None` if it has no quota, or its user no rights.
+    /// `produced` marks the last Produce of its connection.
     pub(crate) async fn meter(
         &self,
         direction: Direction,
         user: &User,
         client: &str,
-        head: &[u8],
         size: usize,
-        overdue_at: &mut Option<Instant>,
+        produced: &mut Option<Mark>,
     ) -> Option<Metered> {
-        let lookup = || (self.security.policy()).quota(direction, &user.principal, client);
-        let (mut quota, start) = (lookup()?, Instant::now());
-        let is_backlog = overdue_at.is_some_and(|it| start < it + BACKLOG_TIME);
-        let (size, wait_max) = match direction {
-            Direction::Produce => match produce_timeout(head) {
-                Some(_) if is_backlog => (size, Duration::ZERO),
-                timeout => (size, timeout.unwrap_or(Duration::MAX)),
-            },
-            Direction::Fetch => (0, FETCH_WAIT_MAX),
+        let (start, mut waiting) = (Instant::now(), None);
+        let (mut mark, unannounced_max) = match direction {
+            Direction::Produce => (produced.take(), FIRST_PRODUCE_WAIT_MAX),
+            Direction::Fetch => (None, FETCH_WAIT_MAX),
         };
+        let mut wait_max = Duration::MAX;
         loop {
-            let bucket = lock(&self.throttle.buckets).get(
-                direction,
-                (&user.owner, client),
-                quota,
-                Instant::now(),
-            );
-            let interrupted = async {
-                let _waiting = Counted::new(&self.counters.throttled_connections);
-                while lookup() == Some(quota) && start.elapsed() < wait_max {
-                    sleep(RECHECK_INTERVAL).await;
+            let quota = (self.security.policy()).quota(direction, &user.principal, client)?;
+            let now = Instant::now();
+            let bucket =
+                lock(&self.throttle.buckets).get(direction, (&user.owner, client), quota, now);
+            let total = match mark.take() {
+                Some(Mark(marked, total)) if Arc::ptr_eq(&marked, &bucket) => total,
+                _ => {
+                    wait_max = unannounced_max;
+                    bucket.total()
                 }
             };
-            let debt = tokio::select! {
-                biased;
-                debt = pass(&bucket, size) => Some(debt),
-                () = interrupted => None,
-            };
-            if debt.is_some() || start.elapsed() >= wait_max {
-                let (debt, is_overdue) = (debt.unwrap_or(PAUSE_MAX), debt.is_none());
-                if is_overdue && !is_backlog && direction == Direction::Produce {
-                    *overdue_at = Some(Instant::now());
+            let mut debt = bucket.debt_up_to(total, now);
+            if debt.is_zero() || now - start >= wait_max {
+                let is_overdue = !debt.is_zero();
+                if direction == Direction::Produce {
+                    bucket.take(size, now);
+                    let total = bucket.total();
+                    debt = bucket.debt_up_to(total, now);
+                    *produced = Some(Mark(Arc::clone(&bucket), total));
                 }
                 return Some(Metered {
                     direction,
@@ -126,13 +111,20 @@ impl Broker {
                     is_overdue,
                 });
             }
-            quota = lookup()?;
+            mark = Some(Mark(bucket, total));
+            waiting.get_or_insert_with(|| Counted::new(&self.counters.throttled_connections));
+            sleep(debt.min(RECHECK_INTERVAL)).await;
+            user.has_rights().then_some(())?;
         }
     }
 
     /// The `throttle_time_ms` of a response. Metrics and the server log note it.
     pub(crate) fn throttle_time(&self, request: &Metered, user: &Owner, client: &str) -> i32 {
-        let millis = request.debt.min(PAUSE_MAX).as_micros().div_ceil(1000) as u64;
+        let millis = request
+            .debt
+            .as_micros()
+            .div_ceil(1000)
+            .min(i32::MAX as u128) as u64;
         if millis == 0 {
             return 0;
         }
@@ -155,17 +147,6 @@ impl Broker {
     }
 }
 
-/// Waits until earlier requests have passed and the debt is repaid. Returns the new debt.
-async fn pass(bucket: &Bucket, size: usize) -> Duration {
-    let _turn = bucket.turn.lock().await;
-    loop {
-        match bucket.take(0, Instant::now()) {
-            Duration::ZERO => return bucket.take(size, Instant::now()),
-            debt => sleep(debt).await,
-        }
-    }
-}
-
 impl Metered {
     /// A Fetch is charged only afterwards, so those in progress share the bytes of one second.
     pub(crate) fn fetch_size_max(&self) -> usize {
@@ -176,13 +157,17 @@ impl Metered {
     pub(crate) fn charge(&mut self, size: usize) {
         // Clients accept a response without partitions only if it has a throttle time.
         let least = Duration::from_millis(self.is_overdue.into());
-        self.debt = self.bucket.take(size, Instant::now()).max(least);
+        self.debt = self
+            .bucket
+            .take(size, Instant::now())
+            .clamp(least, FETCH_PAUSE_MAX);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::request::decode_header;
 
     #[test]
     fn the_head_of_any_request_is_classified_as_its_header_is_decoded() {

@@ -17,14 +17,14 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Bucket {
     level: Mutex<Level>,
-    /// Requests pass in the order of their arrival.
-    pub(super) turn: tokio::sync::Mutex<()>,
 }
 
 /// It counts bytes and not time, so a new rate also applies to an old debt.
 struct Level {
     /// Negative for a debt.
     bytes: f64,
+    /// All bytes that were ever taken.
+    total: u64,
     rate: f64,
     at: Instant,
 }
@@ -58,7 +58,20 @@ impl Bucket {
         let mut level = lock(&self.level);
         level.refill(now);
         level.bytes -= size as f64;
+        level.total += size as u64;
         Duration::from_secs_f64((-level.bytes).max(0.0) / level.rate)
+    }
+
+    pub(super) fn total(&self) -> u64 {
+        lock(&self.level).total
+    }
+
+    /// How long it takes until an earlier total is repaid.
+    pub(super) fn debt_up_to(&self, total: u64, now: Instant) -> Duration {
+        let mut level = lock(&self.level);
+        level.refill(now);
+        let later = (level.total - total) as f64;
+        Duration::from_secs_f64((-level.bytes - later).max(0.0) / level.rate)
     }
 }
 
@@ -93,10 +106,10 @@ impl Buckets {
             Arc::new(Bucket {
                 level: Mutex::new(Level {
                     bytes,
+                    total: 0,
                     rate,
                     at: now,
                 }),
-                turn: Default::default(),
             })
         });
         lock(&bucket.level).rate = rate;
@@ -138,13 +151,17 @@ mod tests {
             bucket.take(1, now);
             now += SECOND * random.u32(..100_000);
             let (end, mut sent) = (now + 300 * SECOND, 0);
-            while now < end {
+            // When each connection is read again, and the total after its last request.
+            let mut connections = vec![(now, 0); random.usize(1..8)];
+            while let Some((at, total)) = connections.iter_mut().min().filter(|it| it.0 < end) {
+                assert_eq!(bucket.debt_up_to(*total, *at).as_micros(), 0, "seed {seed}");
                 let size = random.u64(1..2 * rate);
                 let pace = SECOND.mul_f64(size as f64 / (10 * rate) as f64);
-                now += bucket.take(size as usize, now).max(pace);
-                sent += size;
+                *at += bucket.take(size as usize, *at).max(pace);
+                (*total, sent) = (bucket.total(), sent + size);
             }
-            assert!((299..=303).contains(&(sent / rate)), "seed {seed}");
+            let most = 301 + 2 * connections.len() as u64;
+            assert!((299..=most).contains(&(sent / rate)), "seed {seed}");
         }
     }
 

@@ -3,17 +3,17 @@
 use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError as Code;
-use kafka_protocol::messages::{FetchRequest, MetadataRequest};
+use kafka_protocol::messages::{FetchRequest, MetadataRequest, ProduceRequest};
 use ringwood_core::catalog::Change;
 use ringwood_core::catalog::access::{AccessChange, Direction, Entity, Selector};
 
 use super::Brokers;
-use super::raw::{fetch, produce, record, records};
+use super::raw::{fetch, produce, record, records, text};
 use crate::nodes::{eventually, unused_address};
 use crate::web::scrape;
 
 #[tokio::test]
-async fn a_debt_holds_back_all_connections_of_a_client_until_its_quota_is_raised_or_removed() {
+async fn a_client_in_debt_is_answered_and_then_held_until_its_quota_is_raised_or_removed() {
     let http = unused_address();
     let brokers = Brokers::start(1, &format!("--http {http}"));
     let metric = |name: &str| scrape(&http)[&format!("kafka_{name}")];
@@ -37,7 +37,7 @@ async fn a_debt_holds_back_all_connections_of_a_client_until_its_quota_is_raised
     set("other", Direction::Produce, Some(1)).await;
     assert_eq!(first.call(9, &write).throttle_time_ms, 0);
 
-    // A client that ignores its throttle times gains nothing.
+    // A client that reconnects does not avoid short pauses.
     set("test", Direction::Produce, Some(500_000)).await;
     let start = Instant::now();
     (0..11).for_each(|_| drop(brokers.connect("n1").call(9, &write)));
@@ -46,9 +46,11 @@ async fn a_debt_holds_back_all_connections_of_a_client_until_its_quota_is_raised
     for release in [Some(1 << 30), None] {
         set("test", Direction::Produce, Some(1 << 30)).await;
         first.call(9, &write);
-        // This leaves a debt of 5,000 s.
+        second.call(9, &write);
+        // Each adds a debt of 5,000 s.
         set("test", Direction::Produce, Some(20)).await;
-        assert_eq!(first.call(9, &write).throttle_time_ms, 5000);
+        assert!(first.call(9, &write).throttle_time_ms > 4_900_000);
+        assert!(second.call(9, &write).throttle_time_ms > 9_900_000);
         first.call(9, &MetadataRequest::default());
         for raw in [&mut first, &mut second] {
             raw.send(9, &produce("t", 0, record(vec![0; 10_000])));
@@ -65,26 +67,23 @@ async fn a_debt_holds_back_all_connections_of_a_client_until_its_quota_is_raised
     }
     assert!(metric("throttle_seconds_total{direction=\"produce\"}") >= 10.0);
 
-    // These requests outlast their timeouts during the fetches below.
+    // These requests are held beyond their timeouts, during the fetches below.
     set("test", Direction::Produce, Some(1 << 30)).await;
     first.call(9, &write);
     set("test", Direction::Produce, Some(20)).await;
     let end = first.produce("t", 0, record(vec![0; 100_000])).base_offset + 1;
     let [mut mixed, mut gone] = [(); 2].map(|()| brokers.connect("n1"));
-    let numbered = |sequence| {
+    let numbered = |sequence, is_transactional| {
         let mut it = record("numbered");
         (it.producer_id, it.producer_epoch, it.sequence) = (7, 0, sequence);
+        it.transactional = is_transactional;
         produce("t", 0, it).with_timeout_ms(1)
     };
     let unanswered = produce("t", 0, record("x")).with_acks(0).with_timeout_ms(1);
-    for request in [
-        &numbered(0),
-        &numbered(1).with_timeout_ms(i32::MAX),
-        &unanswered,
-        &numbered(2),
-    ] {
-        mixed.send(9, request);
-    }
+    let failing = numbered(0, true).with_transactional_id(Some(text("unknown")));
+    mixed.send(12, &failing);
+    mixed.send(9, &numbered(1, false));
+    gone.send(9, &unanswered);
     gone.send(9, &unanswered);
     drop(gone);
 
@@ -102,16 +101,19 @@ async fn a_debt_holds_back_all_connections_of_a_client_until_its_quota_is_raised
     let response = first.receive::<FetchRequest>(12).unwrap();
     assert!(!response.responses.is_empty() && response.throttle_time_ms == 0);
 
-    for _ in 0..2 {
-        assert_eq!(mixed.produced().error_code, Code::RequestTimedOut.code());
-    }
-    // However long it waits, the third batch must not overtake those two.
-    std::thread::sleep(Duration::from_secs(5));
+    assert!(
+        mixed
+            .receive::<ProduceRequest>(12)
+            .unwrap()
+            .throttle_time_ms
+            > 4_900_000
+    );
+    // However long it was held, a batch must not overtake one that has failed.
     set("test", Direction::Produce, None).await;
     assert_eq!(mixed.produced().error_code, Code::NotEnoughReplicas.code());
     eventually("both records with acks=0 are stored", || {
         first.call(12, &read).responses[0].partitions[0].high_watermark == end + 2
     });
-    mixed.send(9, &numbered(0));
+    mixed.send(9, &numbered(0, false));
     assert_eq!(mixed.produced().base_offset, end + 2);
 }
