@@ -215,6 +215,7 @@ impl Connection<'_> {
             let owner = login.owner().unwrap_or(Owner::Anonymous);
             let head = &mut [0; HEAD_SIZE][..size.min(HEAD_SIZE)];
             self.transfer(&owner, 0, reader.read_exact(head)).await?;
+            login.on_request(head, size);
             let mut metered = None;
             if let Some((direction, client)) = classify(head).filter(|_| !is_token) {
                 let (user, start) = (login.user(broker)?, Instant::now());
@@ -222,7 +223,12 @@ impl Connection<'_> {
                 metered = broker
                     .meter(direction, user, &client, size, &mut produced)
                     .await;
-                producer.on_held(start.elapsed());
+                // A wait takes at least a tick of the timer. Lookups alone must not add up.
+                let held = start.elapsed();
+                if held.as_millis() > 0 {
+                    producer.on_held(held);
+                    login.held += held;
+                }
             }
             let reserved = if is_token { size.min(ALLOWANCE) } else { size };
             let mut memory = self.reserve(reserved, login.owner().as_ref()).await?;

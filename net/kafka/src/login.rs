@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kafka_protocol::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
+use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse, SaslHandshakeResponse};
 use ringwood_core::catalog::access::{Policy, TOKEN_USER_PREFIX};
 use ringwood_net::security::Principal;
 use ringwood_net::security::audit::Kind;
@@ -32,6 +32,8 @@ const WRONG_PASSWORD: &str = "wrong user name or password";
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
 /// The Java client counts a session in nanoseconds, which must not overflow.
 const SESSION_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
+/// The bytes that a held connection may deliver after its token has expired. They may have waited in the socket buffers.
+const LATE_SIZE_MAX: usize = 16 << 20;
 
 /// Verifies the tokens of SASL/OAUTHBEARER.
 pub trait Tokens: std::fmt::Debug + Send + Sync {
@@ -87,6 +89,10 @@ pub(crate) struct Login {
     serial: Option<u64>,
     /// When its token expires. It can log in again with a newer one (KIP-368).
     expires_at: Option<Instant>,
+    /// How long quotas have held it under that token. Its next login may be that late, behind its other requests.
+    pub(crate) held: Duration,
+    /// The bytes of its requests after the expiry.
+    late_size: usize,
     /// Cleared when it is first admitted.
     is_pending: Rc<Cell<bool>>,
     step: Step,
@@ -118,6 +124,8 @@ impl Login {
             claimed: None,
             serial: None,
             expires_at: None,
+            held: Duration::ZERO,
+            late_size: 0,
             is_pending,
             step: Step::Start,
         }
@@ -169,11 +177,26 @@ impl Login {
         Some(self.admitted.as_ref().ok()?.0.owner.clone())
     }
 
+    /// Only a producer's backlog may outlast its token: with `acks=0`, it is never sent again.
+    pub(crate) fn on_request(&mut self, head: &[u8], size: usize) {
+        if self.expires_at.is_some_and(|it| it <= Instant::now()) {
+            let is = |key| head.starts_with(&(key as i16).to_be_bytes());
+            if self.late_size >= LATE_SIZE_MAX || !(is(ApiKey::Produce) || is(ApiKey::Metadata)) {
+                self.held = Duration::ZERO;
+            }
+            self.late_size += size;
+        }
+    }
+
     /// The user, if it has any right at this moment. Otherwise the connection must be closed.
     pub(crate) fn user(&self, broker: &Broker) -> Option<&User> {
         let cause = match &self.admitted {
             // As in Kafka, an idle connection stays open, so that its client can still log in again.
-            Ok(_) if self.expires_at.is_some_and(|it| it <= Instant::now()) => {
+            Ok(_)
+                if self
+                    .expires_at
+                    .is_some_and(|it| it + self.held <= Instant::now()) =>
+            {
                 (broker.counters.expired_sessions).fetch_add(1, Ordering::Relaxed);
                 "its token has expired, and it did not log in again"
             }
@@ -366,6 +389,7 @@ impl Login {
             }
         }
         self.expires_at = Some(verified_at + lifetime.min(SESSION_MAX));
+        (self.held, self.late_size) = (Duration::ZERO, 0);
         Ok(())
     }
 

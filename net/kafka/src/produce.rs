@@ -219,10 +219,8 @@ impl Producer {
 
     /// No retry could arrive while a quota held the connection, so that time does not age a failure.
     pub(crate) fn on_held(&self, waited: Duration) {
-        if waited.as_millis() > 0 {
-            for stream in self.streams.values() {
-                (stream.failed).update(|it| it.map(|(sequence, at)| (sequence, at + waited)));
-            }
+        for stream in self.streams.values() {
+            (stream.failed).update(|it| it.map(|(sequence, at)| (sequence, at + waited)));
         }
     }
 

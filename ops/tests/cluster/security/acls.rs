@@ -66,7 +66,7 @@ fn password(user: &str) -> ScramCredentialUpsertion {
 }
 
 /// `entity` is such as `user=bob client-id`, where a part without a name is the default.
-fn quota(entity: &str, key: &str, value: f64) -> EntryData {
+pub(super) fn quota(entity: &str, key: &str, value: f64) -> EntryData {
     let parts = entity.split_whitespace().map(|part| {
         let mut words = part.split('=').map(text);
         new!(EntityData, entity_type: words.next().unwrap(), entity_name: words.next())

@@ -10,18 +10,19 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use kafka_protocol::messages::SaslAuthenticateResponse;
+use kafka_protocol::messages::{AlterClientQuotasRequest, FetchRequest, SaslAuthenticateResponse};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
 
+use super::acls::quota;
 use super::logins::{begin_login, end_login, is_served, shake_hands};
 use super::{await_log, issue_node, log_of, serve};
 use crate::fleet::Fleet;
 use crate::kafka::clients::{built, source};
 use crate::kafka::python::has_clients;
-use crate::kafka::raw::Raw;
+use crate::kafka::raw::{Raw, fetch, produce, record};
 use crate::nodes::{command, eventually, succeed, unused_address};
 use crate::web::scrape;
 use crate::{Served, feed};
@@ -253,6 +254,26 @@ fn a_token_admits_its_user_until_it_expires_and_keys_outlast_an_outage() {
         let reply = it.log_in(raw, "old", &soon).unwrap();
         assert!((1..=8000).contains(&reply.session_lifetime_ms), "{reply:?}");
     }
+    // A quota holds these connections until their tokens have expired.
+    let set_quota = |rate| {
+        let entries = vec![quota("user", "producer_byte_rate", rate)];
+        let request = AlterClientQuotasRequest::default().with_entries(entries);
+        assert_eq!(it.connect().call(1, &request).entries[0].error_code, 0);
+    };
+    let write = |size| produce("app", 0, record(vec![0; size]));
+    set_quota(1.0);
+    it.fleet.run("user grant oauth:gone append --topics app");
+    let [mut patient, mut greedy, mut reading, mut deleted] =
+        ["app", "app", "app", "gone"].map(|user| {
+            let mut raw = it.connect();
+            it.log_in(&mut raw, "old", &json!({"exp": soon["exp"], "sub": user}));
+            (0..3).for_each(|_| raw.send(9, &write(100).with_acks(0)));
+            raw
+        });
+    eventually("all are held", || {
+        it.metric("kafka_throttled_connections") == 4.0
+    });
+    it.fleet.change("user delete oauth:gone");
     // The keys stay in use when a read fails.
     *it.provider.key.lock().unwrap() = None;
     assert_eq!(it.log_in(&mut it.connect(), "new", &unchanged), None);
@@ -262,6 +283,23 @@ fn a_token_admits_its_user_until_it_expires_and_keys_outlast_an_outage() {
     assert_eq!(
         it.metric("kafka_oauth_sessions_total{result=\"expired\"}"),
         1.0
+    );
+    assert!(!is_served(&mut deleted));
+    set_quota(1e12);
+    assert!(is_served(&mut patient));
+    assert_eq!(
+        it.log_in(&mut patient, "old", &unchanged)
+            .unwrap()
+            .error_code,
+        0
+    );
+    reading.send(12, &fetch("app", &[0], 1));
+    assert!(reading.receive::<FetchRequest>(12).is_err());
+    greedy.call(9, &produce("none", 0, record(vec![0; 16 << 20])));
+    assert!(!is_served(&mut greedy));
+    eventually(
+        "the held records are stored, except the deleted user's",
+        || it.fleet.run("read app-0").lines().count() == 10,
     );
     let reply = it.log_in(&mut renewed, "old", &groups(20_000)).unwrap();
     assert!(reply.session_lifetime_ms > 500_000 && is_served(&mut renewed));
