@@ -45,6 +45,8 @@ fn the_check_finds_mistakes_changes_nothing_and_works_beside_the_node() {
     fleet.serve("n1", "--config certs/r.toml");
     let _other = TcpListener::bind(&taken).unwrap();
     let oauth = "--kafka-oauth-audience k --kafka-oauth-issuer";
+    let short = serde_json::json!({"keys": [{"kty": "RSA", "n": "w".repeat(171), "e": "AQAB"}]});
+    fs::write(fleet.dir("short.json"), short.to_string()).unwrap();
     #[rustfmt::skip]
     let cases = [
         ("", 0, &*format!("{outside}: used by the running node")),
@@ -59,6 +61,7 @@ fn the_check_finds_mistakes_changes_nothing_and_works_beside_the_node() {
         ("--retain-for b=1d", 0, "node warn: a retention is ignored"),
         ("--unset kafka-listener-cert", 5, "does not name the host of 192.0.2.1:30094"),
         ("--kafka-listener-cert outside=certs/none.crt", 5, "none.crt"),
+        ("--kafka-listener-cert outside=certs/admin.crt", 5, "lacks serverAuth"),
         ("--kafka-advertise 0.0.0.0", 5, "cannot connect to 0.0.0.0:9092"),
         (&format!("--unset kafka-listener-cert --kafka-listener-advertise outside={kafka}"), 5, "and Kafka 'default' both advertise"),
         (&format!("--kafka-advertise {own}"), 5, "and the node both advertise"),
@@ -74,6 +77,7 @@ fn the_check_finds_mistakes_changes_nothing_and_works_beside_the_node() {
         (&format!("{oauth} http://a.test"), 2, "not an https:// address"),
         (&format!("{oauth} http://{closed}"), 5, "no token would be accepted"),
         (&format!("{oauth} i --kafka-oauth-keys-file certs/ca.crt"), 5, "no token would be accepted"),
+        (&format!("{oauth} i --kafka-oauth-keys-file short.json"), 5, "2048"),
     ];
     for (flags, code, expected) in cases {
         check(&fleet, flags, code, expected);
