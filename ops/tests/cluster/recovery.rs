@@ -22,11 +22,8 @@ fn one_survivor_restarts_the_cluster_and_the_old_majority_is_shut_out() {
     let old_token = token(&fleet);
     fleet.fails(5, "recover n1 --confirm c", "still running");
     fleet.running.clear();
-    assert!(
-        fleet
-            .run("recover n1 --dry-run")
-            .contains("records from offset 2 on")
-    );
+    let plan = fleet.run("recover n1 --dry-run");
+    assert!(plan.contains("records from offset 2 on") && plan.contains("deleted users"));
     fleet.fails(5, "recover n1", "not the cluster's name");
     fleet.feed("recover n1", "c\n");
     fleet.serve("n1", "");
