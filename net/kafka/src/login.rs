@@ -201,7 +201,9 @@ impl Login {
                 "its token has expired, and it did not log in again"
             }
             Ok((user, _)) if user.has_rights() => return Some(user),
-            Ok(_) => NO_GRANTS,
+            Ok(_) => {
+                "its user has lost all rights or was deleted, or its password was removed or replaced"
+            }
             Err(cause) => cause,
         };
         self.report(broker, cause);

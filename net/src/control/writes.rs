@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::{Control, TIMEOUT};
 use crate::clock;
 use crate::config;
-use crate::security::audit::{Actor, Kind};
+use crate::security::audit::{Actor, CHANGE_SIZE_MAX, Kind};
 
 /// How often a change is planned again because another one came first.
 const REPLAN_COUNT_MAX: usize = 16;
@@ -61,11 +61,11 @@ impl Control {
         Err(CallError::Unknown)
     }
 
-    /// A plan's summary lists only the first few rights, so each gets an event of its own.
+    /// A plan's summary lists only the first few rights, so this names each. They share events, whose rate is limited.
     fn audit(&self, actor: &Actor, change: &Change, plan: &Plan, is_certain: bool) {
-        let events = match change {
+        let mut parts = match change {
             // The entry was a refusal.
-            _ if plan.summary.is_empty() => Vec::new(),
+            _ if plan.summary.is_empty() => return,
             Change::Access(changes) => changes.iter().map(ToString::to_string).collect(),
             Change::Grant { user, grants } => grants
                 .iter()
@@ -75,13 +75,25 @@ impl Control {
                 .iter()
                 .map(|it| format!("revoke from {user} {it}"))
                 .collect(),
+            Change::AlterLogs(_, options) | Change::AlterTopic(_, options, _) => {
+                vec![format!("{} {}", plan.summary, serde_json::json!(options))]
+            }
             _ => vec![plan.summary.clone()],
         };
+        if let Change::AlterTopic(.., settings) = change {
+            parts.extend(settings.iter().map(|(name, value)| {
+                format!("{name}={}", value.as_deref().unwrap_or("(default)"))
+            }));
+        }
         let doubt = if is_certain { "" } else { "outcome unknown: " };
-        for what in events {
-            self.setup
-                .security
-                .audit(Kind::Change, actor, format_args!("{doubt}{what}"));
+        let mut parts = parts.iter().peekable();
+        while let Some(first) = parts.next() {
+            let mut what = format!("{doubt}{first}");
+            while let Some(next) = parts.next_if(|it| what.len() + 2 + it.len() <= CHANGE_SIZE_MAX)
+            {
+                what.extend(["; ", next]);
+            }
+            self.setup.security.audit(Kind::Change, actor, what);
         }
     }
 

@@ -15,6 +15,8 @@ const WINDOW: Duration = Duration::from_secs(1);
 const QUEUED_COUNT_MAX: usize = 800;
 /// Characters in one field.
 const TEXT_SIZE_MAX: usize = 1024;
+/// Characters in the description of a change, which may list many rights.
+pub(crate) const CHANGE_SIZE_MAX: usize = 8192;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -95,16 +97,16 @@ impl Actor {
     /// The Kafka client that this actor names in a change.
     pub(crate) fn relayed(self, (user, from): &(String, String)) -> Self {
         Self {
-            user: Some(cut(user)),
-            from: cut(from),
+            user: Some(cut(user, TEXT_SIZE_MAX)),
+            from: cut(from, TEXT_SIZE_MAX),
             port: "kafka",
             via: Some(self.from),
         }
     }
 }
 
-fn cut(text: &str) -> String {
-    text.chars().take(TEXT_SIZE_MAX).collect()
+fn cut(text: &str, size_max: usize) -> String {
+    text.chars().take(size_max).collect()
 }
 
 impl Trail {
@@ -123,7 +125,11 @@ impl Trail {
         }
         *all += 1;
         *by_actor.entry(actor.clone()).or_default() += 1;
-        let (actor, what) = (actor.clone(), cut(&what.to_string()));
+        let size_max = match kind {
+            Kind::Change => CHANGE_SIZE_MAX,
+            _ => TEXT_SIZE_MAX,
+        };
+        let (actor, what) = (actor.clone(), cut(&what.to_string(), size_max));
         self.events.list.push(Event { kind, actor, what });
     }
 }

@@ -4,7 +4,9 @@ use std::io::{IsTerminal, Read};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ringwood_core::catalog::access::{Selector, USER_NAME_SIZE_MAX, is_valid_user_name};
+use ringwood_core::catalog::access::{
+    Selector, TOKEN_USER_PREFIX, USER_NAME_SIZE_MAX, is_valid_user_name,
+};
 use ringwood_net::client::admin::Change;
 use ringwood_net::clock;
 use ringwood_net::security::{Grant, Resource, Right};
@@ -157,6 +159,9 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             "warning: this cluster accepts plaintext, and grants do not apply to plaintext clients",
         );
     }
+    if matches!(&change, Change::Grant { user, .. } if user == "*") {
+        output::message("warning: this grant applies to a user named '*', not to all users");
+    }
     flags.run(&client, change, ask, global).await
 }
 
@@ -175,6 +180,11 @@ async fn set_password(
     } else {
         Some(read_password()?)
     };
+    if !remove && user.starts_with(TOKEN_USER_PREFIX) {
+        output::message(format!(
+            "warning: this password lets a client log in as {user} without a token"
+        ));
+    }
     let change = ringwood_kafka::set_password(user, password.as_deref());
     connect::open(global)
         .await?

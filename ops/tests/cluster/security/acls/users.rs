@@ -4,9 +4,12 @@ use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
+use kafka_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
 use kafka_protocol::messages::{
     AlterClientQuotasRequest, AlterUserScramCredentialsRequest, CreateAclsRequest,
-    DeleteGroupsRequest, DeleteRecordsRequest, MetadataRequest,
+    DeleteGroupsRequest, DeleteRecordsRequest, IncrementalAlterConfigsRequest, MetadataRequest,
 };
 use ringwood_core::catalog::access::acl::CLUSTER_NAME;
 use rustix::process::Signal;
@@ -20,7 +23,7 @@ use crate::kafka::raw::{Raw, record, text};
 use crate::nodes::{eventually, succeed, unused_address};
 use crate::security::lifecycle::get;
 use crate::security::logins::is_served;
-use crate::security::{log_of, secure_fleet, serve};
+use crate::security::{await_log, log_of, secure_fleet, serve};
 
 /// A node with the topic `app`, and the address of its Kafka port.
 fn start() -> (Fleet, String) {
@@ -166,6 +169,9 @@ fn alter_on_the_cluster_gains_no_grant_through_a_password() {
     fleet.run("user password carol --remove");
     fleet.run(grant);
     assert!(!is_served(&mut early));
+    await_log(&fleet, "n1", "password was removed or replaced");
+    fleet.fails(0, "user grant * read --cluster", "not to all users");
+    fleet.fails(0, "user password oauth:t --generate", "without a token");
 }
 
 #[test]
@@ -230,6 +236,15 @@ fn the_audit_trail_says_who_did_what_from_where_and_counts_what_it_drops() {
     let admin = &mut connect(&fleet, &address);
     add_reader(admin, "bob");
     admin.create("hidden", 1, 1, &[]);
+    let bulk = (0..=400).map(|it| acl("bulk", Operation::Read, Kind::Topic, &format!("b{it}")));
+    create(admin, &Vec::from_iter(bulk));
+    let configs = [("retention.ms", "7000"), ("max.message.bytes", "900")]
+        .map(|(name, value)| new!(AlterableConfig, name: text(name), value: Some(text(value))));
+    let resource = new!(AlterConfigsResource, resource_type: 2, resource_name: text("hidden"), configs: configs.into());
+    admin.call(
+        1,
+        &new!(IncrementalAlterConfigsRequest, resources: vec![resource]),
+    );
     for user in ["admin", "a-secret-as-name"] {
         assert!(log_in(connect(&fleet, &address), user).is_none());
     }
@@ -277,7 +292,14 @@ fn the_audit_trail_says_who_did_what_from_where_and_counts_what_it_drops() {
     await_event("failed_login", "kafka", None, "wrong");
     await_event("change", "kafka", Some("admin"), "password of bob");
     await_event("change", "kafka", Some("admin"), "bob: read on topic app");
-    await_event("change", "kafka", Some("admin"), "hidden");
+    for what in [
+        "hidden",
+        "topic b400",
+        r#""retain_seconds":7"#,
+        "max.message.bytes=900",
+    ] {
+        await_event("change", "kafka", Some("admin"), what);
+    }
     await_event("failed_login", "native", Some("eve"), "no grants");
     await_event("login", "native", Some("eve"), "certificate");
     await_event("change", "native", Some("admin"), "grant eve read");
