@@ -340,14 +340,12 @@ impl Producer {
         let mut charge = pool.charge(&owner, size);
         let (mut append, size) = check(broker, &batch, *rules, now, &mut charge).await?;
         charge.set(size);
+        let must_start_at_0 = is_transactional && self.renews_epochs;
         if let Some((producer, position)) = batch.producer().zip(position) {
             append = append.sequenced(producer.id, producer.epoch, position.sequence);
             // A producer that the log does not know may start at any sequence, as in Kafka. Only
             // its oldest batch may, or a later one could overtake it.
-            if position.is_oldest
-                && position.sequence > 0
-                && !(is_transactional && self.renews_epochs)
-            {
+            if position.is_oldest && position.sequence > 0 && !must_start_at_0 {
                 append = append.start_anywhere();
             }
             if is_transactional {
@@ -358,7 +356,13 @@ impl Producer {
         // A task of its own frees the memory at the commit, also if the client reads no replies.
         let offset = spawn_local(async move {
             let _charge = charge;
-            Ok(pending.await?.offset)
+            match pending.await {
+                // Its earlier batches are lost, as with a deleted topic, so a retry could never succeed.
+                Err(AppendError::UnknownProducer) if must_start_at_0 => {
+                    Err(AppendError::SequenceGap { expected: 0 })
+                }
+                result => Ok(result?.offset),
+            }
         });
         Ok(InFlight {
             log: log.into(),

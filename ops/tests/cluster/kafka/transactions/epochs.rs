@@ -59,7 +59,9 @@ fn late_requests_do_not_join_the_next_transaction_at_any_listener_or_after_a_tak
         second.renew(&brokers, true).err(),
         Some(Code::InvalidTxnState)
     );
-    assert!(second.try_write(&mut raw, 1, "early").is_some());
+    eventually("the gap gets a final answer", || {
+        second.try_write(&mut raw, 1, "early").unwrap() == Code::OutOfOrderSequenceNumber
+    });
     for node in ["n1", "n2", "n3"] {
         second.write(&brokers, node, "second").unwrap();
         let late = first.write(&brokers, node, "late");
