@@ -219,12 +219,14 @@ impl Requests<'_> {
     /// The start that the total or the local limits demand among the records on the disks.
     fn retained_from(&mut self, slot: Slot, limits: Retention, is_local: bool) -> Offset {
         let group = &self.replicas.groups[slot];
-        let has_small_segments = self.cx.shape.small_segment_size(group.log()).is_some();
+        // Those of a local limit stay after tiering is turned off.
+        let has_small_segments = self.cx.shape.small_segment_size(group.log()).is_some()
+            || group.log().tiering.has_been_on();
         let mut by_segment = limits;
         let exact = by_segment.bytes.take_if(|_| has_small_segments);
         let kept = group.segments().kept_from(&by_segment, self.cx.date);
         let mut kept = kept.max(exact.and_then(|bytes| kept_closely(group, bytes)));
-        if let (Some(bytes), Some(Shortage::Space)) = (limits.bytes, self.storage.shortage()) {
+        if let (Some(bytes), Some(Shortage::Space)) = (by_segment.bytes, self.storage.shortage()) {
             kept = kept.max(kept_with_journal(group, bytes));
         }
         if let Some(seconds) = limits.seconds {
