@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use ringwood_core::archive::{Chain, Error, Link, Objects, Want};
+use ringwood_core::archive::{Chain, Error, Link, Objects, Piece, Want};
 use ringwood_core::id::{GroupId, ShardId};
 use ringwood_core::limits::FETCH_SIZE_MAX;
 use ringwood_core::shard::{ColdRead, ColdResult};
@@ -30,6 +30,10 @@ const UNREAD_SIZE_MAX: u64 = 64 << 20;
 const UNREAD_AGE_MAX: Duration = Duration::from_secs(2);
 /// A failed or damaged download is repeated after this time.
 const FAILURE_AGE_MAX: Duration = Duration::from_millis(500);
+/// Read-ahead asks for about this much at a time, because a store's cost is mostly per request.
+const REQUEST_SIZE: u64 = 8 << 20;
+/// It starts no request beyond these bytes and requests.
+const READ_AHEAD_SIZE: u64 = 16 << 20;
 const READ_AHEAD_COUNT: usize = 8;
 /// A Kafka listener holds a slot for the fetch meanwhile, which other consumers need.
 const WAIT_MAX: Duration = Duration::from_millis(5);
@@ -44,7 +48,8 @@ pub(super) struct Cache(BTreeMap<(u64, u64), Entry>);
 struct Entry {
     download: Download,
     size: u64,
-    read_at: Option<Instant>,
+    is_read: bool,
+    used_at: Instant,
 }
 
 /// A log's objects, through the cache.
@@ -56,7 +61,7 @@ impl Entry {
     }
 
     fn awaits_reader(&self) -> bool {
-        self.read_at.is_none() && !self.is_older(UNREAD_AGE_MAX)
+        !self.is_read && !self.is_older(UNREAD_AGE_MAX)
     }
 }
 
@@ -69,7 +74,7 @@ impl Cache {
         }
         while self.0.values().map(|it| it.size).sum::<u64>() + size > CACHE_SIZE_MAX {
             let done = self.0.iter().filter(|(_, it)| !it.awaits_reader());
-            let Some((&key, _)) = done.min_by_key(|(_, it)| it.read_at) else {
+            let Some((&key, _)) = done.min_by_key(|(_, it)| it.used_at) else {
                 return false;
             };
             self.0.remove(&key);
@@ -84,39 +89,61 @@ impl Cache {
 }
 
 impl Cached<'_> {
-    fn start(&self, object: Link, range: Range<u64>, unread_max: u64) -> Option<Download> {
-        let (mut cache, key) = (self.0.cache.borrow_mut(), (object.id, range.start));
-        let size = ENTRY_SIZE_MIN.max(range.end - range.start);
-        if !cache.0.contains_key(&key) && cache.make_room(size, unread_max) {
-            let ((done, download), service, group) =
-                (watch::channel(None), Rc::clone(self.0), self.1);
-            spawn_local(async move {
-                let result = service.download(group, &object, range).await;
-                service.note(Subject::Read, result.as_ref().err().cloned());
-                done.send_replace(Some((Instant::now(), result.ok())));
-            });
-            cache.0.insert(
-                key,
-                Entry {
-                    download,
-                    size,
-                    read_at: None,
-                },
-            );
+    /// Downloads adjacent ranges in one request, from the first that the cache lacks to the next that it has.
+    fn start(
+        &self,
+        object: Link,
+        ranges: impl Iterator<Item = Range<u64>>,
+        unread_max: u64,
+    ) -> Option<()> {
+        let mut cache = self.0.cache.borrow_mut();
+        let is_known = |it: &Range<u64>| cache.0.contains_key(&(object.id, it.start));
+        let ranges = Vec::from_iter(ranges.skip_while(is_known).take_while(|it| !is_known(it)));
+        let Some(all) =
+            (ranges.first().zip(ranges.last())).map(|(first, last)| first.start..last.end)
+        else {
+            return Some(());
+        };
+        let size_of = |it: &Range<u64>| ENTRY_SIZE_MIN.max(it.end - it.start);
+        (cache.make_room(ranges.iter().map(size_of).sum(), unread_max)).then_some(())?;
+        let (mut parts, service, group) = (Vec::new(), Rc::clone(self.0), self.1);
+        for range in ranges {
+            let (done, download) = watch::channel(None);
+            let entry = Entry {
+                download,
+                size: size_of(&range),
+                is_read: false,
+                used_at: Instant::now(),
+            };
+            cache.0.insert((object.id, range.start), entry);
+            parts.push(((range.end - range.start) as usize, done));
         }
-        Some(cache.0.get(&key)?.download.clone())
+        spawn_local(async move {
+            let mut result = service.download(group, &object, all).await;
+            service.note(Subject::Read, result.as_ref().err().cloned());
+            for (size, done) in parts {
+                // A copy, so that each entry frees its own memory.
+                let part = (result.as_mut().ok())
+                    .map(|it| it.split_to(size.min(it.len())).to_vec().into());
+                done.send_replace(Some((Instant::now(), part)));
+            }
+        });
+        Some(())
     }
 
     async fn read_ahead(&self, chain: &Chain<'_, Self>, mut want: Want) -> Option<()> {
-        let mut count = 0;
-        while count <= READ_AHEAD_COUNT {
+        let (mut size, mut count) = (0, 0);
+        loop {
             let (link, pieces) = chain.locate(want).await.ok()??;
-            for piece in pieces.iter().take(READ_AHEAD_COUNT + 1 - count) {
-                self.start(link, piece.range(), UNREAD_SIZE_MAX / 2)?;
+            let request = |it: &Piece| it.range().start / REQUEST_SIZE;
+            for run in pieces.chunk_by(|a, b| request(a) == request(b)) {
+                (size < READ_AHEAD_SIZE && count <= READ_AHEAD_COUNT).then_some(())?;
+                self.start(link, run.iter().map(Piece::range), UNREAD_SIZE_MAX / 2)?;
+                size += run[run.len() - 1].range().end - run[0].range().start;
+                count += 1;
             }
-            (want, count) = (Want::Offset(link.end), count + pieces.len().max(1));
+            want = Want::Offset(link.end);
         }
-        Some(())
     }
 }
 
@@ -125,14 +152,16 @@ impl Objects for Cached<'_> {
 
     async fn read(&self, object: &Link, range: Range<u64>) -> Result<Bytes, ()> {
         let key = (object.id, range.start);
-        let mut download = self.start(*object, range, UNREAD_SIZE_MAX).ok_or(())?;
+        self.start(*object, std::iter::once(range), UNREAD_SIZE_MAX)
+            .ok_or(())?;
+        let mut download = self.0.cache.borrow().0[&key].download.clone();
         let done = download
             .wait_for(Option::is_some)
             .await
             .map_err(drop)?
             .clone();
         let mut cache = self.0.cache.borrow_mut();
-        (cache.0.entry(key)).and_modify(|it| it.read_at = Some(Instant::now()));
+        (cache.0.entry(key)).and_modify(|it| (it.is_read, it.used_at) = (true, Instant::now()));
         done.and_then(|(_, bytes)| bytes)
             .ok_or_else(|| cache.on_failure(object))
     }
