@@ -46,11 +46,11 @@ class Cluster:
     def __init__(self, binary: str, stack: ExitStack) -> None:
         self.binary, self.stack = binary, stack
         ports = " ".join(f"-{it}.port={PORT + 20 + at}" for at, it in enumerate(["master", "volume", "filer", "s3"]))
-        self.start(f"weed server -s3 -s3.port.iceberg=0 -master.telemetry=false -master.peers=none -ip={HOST} -dir=. {ports}")
+        self.store = self.start(f"weed server -s3 -s3.port.iceberg=0 -master.telemetry=false -master.peers=none -ip={HOST} -dir=. {ports}")
         until(lambda: subprocess.call(f"{CURL} -X PUT {BUCKET}".split()) == 0)
         voters = ",".join(f"n{it}={HOST}:{PORT + it}" for it in range(3))
         self.pids = [self.add_node(it, f"--cluster c --voters {voters} --shards 1 --logs idle") for it in range(3)]
-        until(lambda: subprocess.call([binary, "cluster", "set", "--archive", "s3://bucket", "-y"], stdout=subprocess.DEVNULL) == 0)
+        until(lambda: subprocess.run([binary, "cluster", "set", "--archive", "s3://bucket", "-y"], capture_output=True, check=False).returncode == 0)
 
     def start(self, command: str) -> int:
         process = self.stack.enter_context(subprocess.Popen(command.split(), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
@@ -74,6 +74,13 @@ class Cluster:
     def peak_mib(self) -> float:
         return max(int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{it}/status").read_text())[0]) for it in self.pids) / 1024
 
+    def isolate_store(self) -> None:
+        """Gives half of the cores to the store, and the others to the nodes and clients."""
+        cores = sorted(os.sched_getaffinity(0))
+        for pid in [self.store, os.getpid(), *self.pids]:
+            for thread in os.listdir(f"/proc/{pid}/task"):
+                os.sched_setaffinity(int(thread), cores[pid == self.store :: 2])
+
     def appends(self, flags: str, load: str) -> tuple[float, float]:
         """The rate and the p99 of appends to a new log."""
         self.run(f"log create load {flags} --wait")
@@ -81,6 +88,13 @@ class Cluster:
         self.run("log delete load -y")
         time.sleep(1)
         return it["acked"], it["p99_us"]
+
+
+def measure_appends(it: Cluster, name: str) -> None:
+    for load in ["--closed --concurrency 1024", "--rate 50000"]:
+        pairs = [[it.appends(flags, load) for flags in ["--retain-size 256MiB", "--tier --local-retain-size 256MiB"]] for _ in range(ROUND_COUNT)]
+        report(f"{name}, {load}: rate with uploads / without", [tiered[0] / plain[0] for plain, tiered in pairs])
+        report(f"{name}, {load}: p99 with uploads / without", [tiered[1] / plain[1] for plain, tiered in pairs])
 
 
 def measure(it: Cluster) -> None:
@@ -99,10 +113,9 @@ def measure(it: Cluster) -> None:
     rounds = [(seconds(gets), seconds(read)) for _ in range(ROUND_COUNT)]
     report("cold read, MB/s", [objects[-1][1] * 1024 / 1e6 / ours for _, ours in rounds])
     report("cold read / plain GETs", [plain / ours for plain, ours in rounds])
-    for load in ["--closed --concurrency 1024", "--rate 50000"]:
-        pairs = [[it.appends(flags, load) for flags in ["--retain-size 256MiB", "--tier --local-retain-size 256MiB"]] for _ in range(ROUND_COUNT)]
-        report(f"{load}: rate with uploads / without", [tiered[0] / plain[0] for plain, tiered in pairs])
-        report(f"{load}: p99 with uploads / without", [tiered[1] / plain[1] for plain, tiered in pairs])
+    measure_appends(it, "shared cores")
+    it.isolate_store()
+    measure_appends(it, "own cores")
     print(f"peak memory of a node: {memory:.0f} MiB before, {it.peak_mib():.0f} MiB after")
     it.add_node(3, f"--address {HOST}:{PORT + 3} --join {HOST}:{PORT}")
     until(lambda: all(member["gossip"] == "alive" for member in it.json("member list")["members"]))
