@@ -202,7 +202,7 @@ impl Login {
             }
             Ok((user, _)) if user.has_rights() => return Some(user),
             Ok(_) => {
-                "its user has lost all rights or was deleted, or its password was removed or replaced"
+                "its user has no grants or ACLs, or was deleted, or its password was removed or replaced"
             }
             Err(cause) => cause,
         };
