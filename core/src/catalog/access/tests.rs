@@ -366,6 +366,8 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!({"limit_move_rate": null}), ADMINS),
         (json!({"cancel": 1}), ADMINS),
         (json!("upgrade"), ADMINS),
+        (json!({"set_archive": ["/a", 1]}), ADMINS),
+        (json!("take_over_archive"), ADMINS),
         (json!({"grant": {"user": "u", "grants": []}}), ADMINS),
         (json!({"revoke": {"user": "u", "grants": []}}), ADMINS),
         (json!({"access": []}), ADMINS),
@@ -388,6 +390,11 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("obstacles"), "node"),
         (json!("elections"), "node"),
         (json!("snapshot"), ADMINS),
+        (json!({"probe_archive": ["/a", 1]}), "node"),
+        (
+            json!({"import": {"group": 1, "source": 1, "first": 0, "start": 0, "fence": 0}}),
+            ADMINS,
+        ),
         (json!({"listener": {}}), ADMINS),
         (
             json!({"compare": {"revision": 1, "address": "h:1"}}),
@@ -403,6 +410,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
     let mut table = vec![
         (json!("overview"), KNOWN),
         (json!("sizes"), KNOWN),
+        (json!("archived_parts"), KNOWN),
         (json!("revision"), KNOWN),
         (json!("stamp"), KNOWN),
         (json!({"plan": null}), KNOWN),
