@@ -124,6 +124,10 @@ pub struct ListenerBuilder {
     settings: Settings,
 }
 
+// Released versions have these traits. The builder only stores its trait objects, which lack them.
+impl std::panic::UnwindSafe for ListenerBuilder {}
+impl std::panic::RefUnwindSafe for ListenerBuilder {}
+
 #[derive(Debug)]
 struct Settings {
     tokens: Option<Arc<dyn Tokens>>,

@@ -144,7 +144,7 @@ impl Client {
     }
 
     /// The catalog, with every change that was acknowledged before this call. It needs `admin`.
-    #[doc(hidden)]
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub async fn catalog(&self) -> Result<Catalog, CatalogError> {
         let revision = self.query(Request::Revision).await?;
         self.await_revision(revision).await?;
