@@ -83,8 +83,16 @@ impl FileSystem {
 
     /// Remounts the file system after `cut_power`. All its files must be closed.
     pub(crate) fn restore_power(&self) {
-        self.unmount();
-        self.mount().unwrap();
+        // A new mount namespace copies all mounts. While it lasts, `mount` returns the shut-down file system.
+        for _ in 0..300 {
+            self.unmount();
+            self.mount().unwrap();
+            if std::fs::write(self.mount.join("probe"), []).is_ok() {
+                return;
+            }
+            std::thread::sleep(std::time::Duration::from_secs(1));
+        }
+        panic!("another mount namespace still holds {:?}", self.mount);
     }
 
     fn unmount(&self) {
