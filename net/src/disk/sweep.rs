@@ -22,6 +22,9 @@ use crate::clock;
 use crate::ring::{File, Waker};
 use crate::threading::Worker;
 
+#[cfg(test)]
+mod races;
+
 /// The shortest pause between sweeps. Logs with the same retention delete a file's names at about the
 /// same time, and it then needs no holes.
 const PAUSE_MIN: Nanos = Nanos::from_millis(1_000);
@@ -156,8 +159,12 @@ impl Directory {
         let path = self.path.join(&name);
         let failed = || DiskError::io("freeing unused parts of", &path);
         let flags = OFlags::WRONLY | OFlags::NONBLOCK;
+        may_be_interrupted();
         let file = self.open_at(&name, flags).map_err(failed())?;
-        let stat = || rustix::fs::fstat(&file).map_err(failed());
+        let stat = || {
+            may_be_interrupted();
+            rustix::fs::fstat(&file).map_err(failed())
+        };
         let before = stat()?;
         let is_name = |name: String| {
             self.stat(&name)
@@ -179,6 +186,7 @@ impl Directory {
         }
         for hole in holes(needed).into_iter().filter(|_| is_known) {
             let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            may_be_interrupted();
             rustix::fs::fallocate(&file, mode, hole.start, hole.end - hole.start)
                 .map_err(failed())?;
         }
@@ -188,6 +196,7 @@ impl Directory {
     /// Reads a segment's map without the file's lock, which the shard may hold.
     fn read_map(&self, (group, number): (GroupId, u32)) -> Result<Option<LinkMap>, DiskError> {
         let name = relative_path(group, number, "");
+        may_be_interrupted();
         let opened = self.open_at(
             &name,
             OFlags::RDONLY | OFlags::NONBLOCK | self.access.flags(),
@@ -200,8 +209,15 @@ impl Directory {
     fn stat(&self, name: &str) -> Result<Stat, DiskError> {
         let failed =
             |errno: Errno| DiskError::io("reading metadata of", &self.path.join(name))(errno);
+        may_be_interrupted();
         rustix::fs::statat(&self.fd, name, AtFlags::empty()).map_err(failed)
     }
+}
+
+/// Marks a point at which a test changes the files, as the shard's other threads can.
+fn may_be_interrupted() {
+    #[cfg(test)]
+    races::interrupt();
 }
 
 fn identity(stat: &Stat) -> (u64, u64) {

@@ -90,7 +90,7 @@ impl FileSystem {
             if std::fs::write(self.mount.join("probe"), []).is_ok() {
                 return;
             }
-            std::thread::sleep(std::time::Duration::from_secs(1));
+            std::thread::sleep(Duration::from_secs(1));
         }
         panic!("another mount namespace still holds {:?}", self.mount);
     }
