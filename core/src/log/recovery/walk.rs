@@ -373,7 +373,9 @@ impl<'r> Walk<'r> {
             }
         }
         let bytes = disk.bytes(slot, position, left.min(ring.run_size))?;
-        self.patched = patch_flush(&bytes, next, &self.summary);
+        // A later generation's header shows that a recovery has dropped the older flush here.
+        let is_current = |copy: &FlushHeader| header.is_none_or(|it| it.life <= copy.life);
+        self.patched = patch_flush(&bytes, |copy| next(copy) && is_current(copy), &self.summary);
         if let Some(patched) = self.patched.take() {
             (observed.header, observed.chained) = (true, true);
             match Flush::check(&patched) {

@@ -272,16 +272,20 @@ fn kinds_of(world: &World, run: &bytes::Bytes) -> Vec<&'static str> {
     kinds
 }
 
+fn advance(world: &mut World) {
+    if world.rng.chance(25) {
+        world.crash();
+    }
+    world.turn();
+}
+
 fn search(wanted: u64) -> Coverage {
     let mut coverage = Coverage::default();
     let mut seed = 0;
     while coverage.states < wanted {
         let mut world = World::new(1_000 + seed);
         for turn in 0..500 {
-            if world.rng.chance(25) {
-                world.crash();
-            }
-            world.turn();
+            advance(&mut world);
             let in_flight = world.disk.flying();
             let runs: usize = in_flight.iter().map(|store| store.runs.len()).sum();
             // Sample every 23rd turn, so that late crash points, after the ring has wrapped, are
@@ -326,4 +330,14 @@ fn every_crash_state_recovers_to_a_prefix_of_the_writes() {
         }
         assert_eq!(coverage.runs_max, RUN_COUNT_MAX);
     }
+}
+
+/// In this state, the first 512 bytes of an opening flush supply what a dropped vote's flush lacked.
+#[test]
+fn a_torn_opening_flush_does_not_bring_back_a_dropped_vote() {
+    let mut world = World::new(1_042);
+    (0..258).for_each(|_| advance(&mut world));
+    let mut coverage = Coverage::default();
+    explore(&world, &mut coverage);
+    assert!(coverage.in_flight.contains_key("opening"));
 }
