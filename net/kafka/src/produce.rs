@@ -69,6 +69,8 @@ struct Stream {
     window: Arc<Semaphore>,
     /// The lowest sequence that has failed and that the client will send again, and when it failed.
     failed: Cell<Option<(u64, Instant)>>,
+    /// The last sequence that was out of order.
+    early: Cell<Option<u64>>,
     /// `None` if the stream lasts for only one batch.
     hint: Option<Cell<Hint>>,
     _memory: Charge,
@@ -304,6 +306,11 @@ impl Producer {
             if is_transactional {
                 self.added?;
             }
+            // A wait would hold up the producer's other partitions.
+            if (broker.topology().logs.get(&group)).is_some_and(|it| it.restoring.is_some()) {
+                let cause = "the partition is being restored";
+                return Err(Error::new(Code::NotLeaderOrFollower, cause));
+            }
             // Only an idempotent producer is sure to send the batch again, and in order.
             let hint = stream.as_ref().and_then(|it| it.0.hint.as_ref());
             if self.follows_leaders && hint.is_some_and(|it| broker.redirects(log, it)) {
@@ -343,8 +350,8 @@ impl Producer {
         let must_start_at_0 = is_transactional && self.renews_epochs;
         if let Some((producer, position)) = batch.producer().zip(position) {
             append = append.sequenced(producer.id, producer.epoch, position.sequence);
-            // A producer that the log does not know may start at any sequence, as in Kafka. Only
-            // its oldest batch may, or a later one could overtake it.
+            // A producer that the log does not know may start at any sequence, as in Kafka. So may one whose
+            // last batches a restore has lost. Only its oldest batch may, or a later one could overtake it.
             if position.is_oldest && position.sequence > 0 && !must_start_at_0 {
                 append = append.start_anywhere();
             }
@@ -394,6 +401,7 @@ impl Producer {
             near: Cell::new(hint.is_some().then(|| (0, Instant::now()))),
             window: Arc::new(Semaphore::new(PRODUCER_WINDOW)),
             failed: Cell::new(None),
+            early: Cell::new(None),
             hint: has_room.then(|| hint.unwrap_or_default()),
             _memory: self.memory.charge(&self.owner, STREAM_SIZE),
         });
@@ -449,16 +457,33 @@ impl Stream {
         }
     }
 
+    /// After a leader change, another listener may still store the batch before this one. Clients retry a
+    /// batch only once the earlier ones are answered, so its second gap is final.
+    fn may_have_overtaken(&self, broker: &Broker, sequence: u64) -> bool {
+        let is_first = self.early.replace(Some(sequence)) != Some(sequence);
+        is_first && self.hint.is_some() && broker.topology().nodes.len() > 1
+    }
+
     /// A gap behind a failed batch closes when the client retries both. Clients treat a gap as fatal
     /// or start a new epoch, so it is reported as a failure that they retry.
-    fn settle<T>(&self, sequence: u64, result: Result<T, Error>) -> Result<T, Error> {
+    fn settle<T>(
+        &self,
+        broker: &Broker,
+        sequence: u64,
+        result: Result<T, Error>,
+    ) -> Result<T, Error> {
         let Err(error) = result else {
             self.failed
                 .set(self.failed.get().filter(|(failed, _)| *failed > sequence));
             return result;
         };
         let error = match error.0 {
-            Code::OutOfOrderSequenceNumber if !self.follows_failure(sequence) => error,
+            Code::OutOfOrderSequenceNumber
+                if !self.follows_failure(sequence)
+                    && !self.may_have_overtaken(broker, sequence) =>
+            {
+                error
+            }
             Code::OutOfOrderSequenceNumber | Code::UnknownProducerId => Error::new(
                 Code::NotEnoughReplicas,
                 "an earlier batch has to be sent again first",
@@ -482,8 +507,8 @@ impl InFlight {
             )),
         };
         let offset = match &self.sequenced {
-            // A restore loses a producer's last batches. With this code, clients start a new epoch.
-            Some((stream, sequence)) => match stream.settle(*sequence, result) {
+            // The log has not let the producer skip its lost batches. With this code, clients start a new epoch.
+            Some((stream, sequence)) => match stream.settle(broker, *sequence, result) {
                 Err(Error(Code::OutOfOrderSequenceNumber, _))
                     if !broker.restores(&self.log).is_empty() =>
                 {
@@ -508,7 +533,7 @@ impl Submitted {
             let result = async { batch?.finish(broker).await }.await;
             let (error_code, error_message) = status(&result);
             result
-                .unwrap_or_else(|_| PartitionProduceResponse::default().with_base_offset(-1))
+                .unwrap_or_else(|error| refusal(error.0))
                 .with_index(index)
                 .with_error_code(error_code)
                 .with_error_message(error_message)
@@ -525,6 +550,16 @@ impl Submitted {
             broker.name_leaders(&mut response).await;
         }
         response
+    }
+}
+
+fn refusal(code: Code) -> PartitionProduceResponse {
+    let response = PartitionProduceResponse::default().with_base_offset(-1);
+    match code {
+        // Without a start, the Java client retries until it times out. With one above its last offset, it
+        // assumes that retention has removed its batches, and continues its transaction.
+        Code::UnknownProducerId => response.with_log_start_offset(0),
+        _ => response,
     }
 }
 

@@ -244,7 +244,7 @@ impl ProducerTable {
             Some(known) if known.epoch == epoch && known.next == entry.sequence => {
                 known.push(entry);
             }
-            // A new epoch resets the window. So would a gap, which no leader admits.
+            // A new epoch resets the window. So does a gap that a restore or recovery has left.
             Some(known) => *known = Producer::new(epoch, entry),
             None => {
                 if self.producers.len() == self.count_max {
@@ -328,6 +328,11 @@ impl ProducerTable {
             }
             None => check_first(sequence, ProducerRefusal::Unknown),
         }
+    }
+
+    pub(in crate::log) fn newest_append(&self, producer: ProducerId) -> Option<(Term, Offset)> {
+        let entry = self.producers.get(&producer)?.window.last()?;
+        Some((entry.term, entry.first_offset))
     }
 
     pub(in crate::log) fn has_other_payload(&self, header: &AppendHeader) -> bool {

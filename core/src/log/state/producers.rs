@@ -199,6 +199,11 @@ impl Producers {
         table.judge(producer, epoch, sequence, record_count, offset_min)
     }
 
+    /// The term and first offset of a producer's newest append.
+    pub(crate) fn newest_append(&self, producer: ProducerId) -> Option<(Term, Offset)> {
+        self.latest.newest_append(producer)
+    }
+
     /// Whether different records are known to be stored under this producer, epoch and sequence.
     pub(crate) fn has_other_payload(&self, header: &AppendHeader) -> bool {
         self.latest.has_other_payload(header)

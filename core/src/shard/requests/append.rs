@@ -240,6 +240,15 @@ impl Requests<'_> {
                     .producers()
                     .judge(producer, epoch, Sequence(0), record_count, offset_min);
         }
+        // Not all Kafka clients survive a gap. A transaction must not commit with one.
+        if matches!(verdict, Verdict::Refuse(ProducerRefusal::Gap { .. }))
+            && conditions.operation == Operation::Resumed
+            && conditions.is_batch
+            && !conditions.is_transactional
+            && group.was_cut_after(producer)
+        {
+            verdict = Verdict::Accept;
+        }
 
         let sender = Sender {
             connection,

@@ -7,7 +7,8 @@ use rustix::process::Signal;
 
 use super::Brokers;
 use super::raw::{Raw, fetch, produce, record, records, text};
-use crate::nodes::eventually;
+use crate::fleet::Fleet;
+use crate::nodes::{eventually, unused_address};
 
 /// A record of an idempotent producer. Its value is its sequence.
 fn sequenced(sequence: i32) -> Record {
@@ -184,4 +185,40 @@ fn a_partition_without_a_quorum_fails_and_leaves_the_others_alone() {
             .run(&format!("read scratch-{lost}"))
             .contains("refused")
     );
+}
+
+#[test]
+fn a_batch_that_overtakes_one_at_another_listener_can_be_sent_again() {
+    let brokers = Brokers::start(2, "");
+    let [mut old, mut new] = ["n1", "n2"].map(|it| brokers.connect(it));
+    old.create("t", 1, 1, &[]);
+    for raw in [&mut old, &mut new] {
+        eventually("the first batch is stored", || {
+            raw.produce("t", 0, sequenced(0)).error_code == 0
+        });
+    }
+    let retry = Code::NotEnoughReplicas.code();
+    assert_eq!(new.produce("t", 0, sequenced(2)).error_code, retry);
+    assert_eq!(old.produce("t", 0, sequenced(1)).base_offset, 1);
+    assert_eq!(new.produce("t", 0, sequenced(2)).base_offset, 2);
+    let gap = [4, 4].map(|it| new.produce("t", 0, sequenced(it)).error_code);
+    assert_eq!(gap, [retry, Code::OutOfOrderSequenceNumber.code()]);
+}
+
+#[test]
+fn a_partition_that_awaits_its_restore_refuses_batches_without_waiting() {
+    let mut brokers = Brokers::start(1, "");
+    brokers.connect("n1").create("t", 1, 1, &[]);
+    let location = crate::tempdir();
+    let location = location.path().to_str().unwrap();
+    brokers.fleet.run(&format!("backup create {location}"));
+    brokers.fleet = Fleet::restore(location, &[unused_address()], "--shards 1 --defer t");
+    brokers.serve("n1");
+    let mut raw = brokers.connect("n1");
+    let refusal = raw.produce("t", 0, sequenced(0));
+    assert_eq!(refusal.error_code, Code::NotLeaderOrFollower.code());
+    (brokers.fleet).run(&format!("backup restore-log {location} t"));
+    eventually("the batch is stored", || {
+        raw.produce("t", 0, sequenced(0)).base_offset == 0
+    });
 }

@@ -12,7 +12,7 @@ use super::floor::JournalFloor;
 use super::gaps::Gaps;
 use super::lease::Lease;
 use super::segment_map::SegmentMap;
-use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Offset, Term};
+use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Offset, ProducerId, Term};
 use crate::log::producers::Producers;
 use crate::log::trims::Trims;
 use crate::log::{Doubt, Entry, Tail};
@@ -288,6 +288,17 @@ impl Group {
                 || !self.raft.voters().contains(&self.raft.me())
         };
         (self.raft.is_leader() && is_unfinished() || self.must_force()) && !self.is_stopped()
+    }
+
+    /// Whether the log has been restored or recovered since the newest append that it has of a producer.
+    pub(crate) fn was_cut_after(&self, producer: ProducerId) -> bool {
+        let newest = self.producers.newest_append(producer);
+        let Some(((term, offset), cut)) = newest.zip(self.log.restores.last()) else {
+            return false;
+        };
+        // The catalog learns the position of a recovery only later.
+        let is_recent = self.log.is_forced && term < self.raft.term();
+        is_recent || term.0 < cut.term || offset.0 < cut.offset
     }
 
     pub(super) fn must_force(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Consumers that outlive a restore.
+//! Clients that outlive a restore or a recovery.
 
 use std::time::{Duration, SystemTime};
 
@@ -23,6 +23,15 @@ fn read(raw: &mut Raw, epoch: i32) -> Result<Vec<i32>, Code> {
     result(partition.error_code)?;
     let epochs = records(partition).into_iter();
     Ok(epochs.map(|it| it.partition_leader_epoch).take(2).collect())
+}
+
+fn numbered(sequence: i32) -> Record {
+    Record {
+        producer_id: 7,
+        producer_epoch: 0,
+        sequence,
+        ..record("old")
+    }
 }
 
 fn leader_epoch(brokers: &Brokers) -> i32 {
@@ -50,12 +59,6 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
     let mut brokers = Brokers::start(1, "--kafka-initial-rebalance-delay 0");
     let mut raw = brokers.connect("n1");
     raw.create("t", 1, 1, &[]);
-    let numbered = |sequence| Record {
-        producer_id: 7,
-        producer_epoch: 0,
-        sequence,
-        ..record("old")
-    };
     (0..2).for_each(|it| _ = raw.produce("t", 0, numbered(it)));
     let mut member = Member::new(brokers.connect("n1"), "g", None);
     member.join_and_sync("all");
@@ -109,9 +112,11 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
         assert_eq!((found.epoch, found.end_offset), (0, end));
     }
 
-    // librdkafka takes OUT_OF_ORDER_SEQUENCE_NUMBER for fatal.
-    let code = raw.produce("t", 0, numbered(3)).error_code;
-    assert_eq!(result(code), Err(Code::UnknownProducerId));
+    // A producer skips the batches that the backup lacks, but no later ones.
+    let [skipping, retry, later] = [3, 3, 5].map(|it| raw.produce("t", 0, numbered(it)));
+    assert_eq!((skipping.base_offset, retry.base_offset), (3, 3));
+    assert_eq!(result(later.error_code), Err(Code::UnknownProducerId));
+    assert_eq!(later.log_start_offset, 0);
 
     // Those that joined after the restore stay members.
     member.id = text("");
@@ -132,4 +137,29 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
     let mut raw = brokers.connect("n1");
     assert_eq!(read(&mut raw, old_epoch), Err(Code::FencedLeaderEpoch));
     assert_eq!(end_of(&mut raw, 4, epoch), (0, 0));
+}
+
+#[test]
+fn a_producer_skips_the_batches_that_a_recovery_has_lost() {
+    let mut brokers = Brokers::start(3, "--no-balance");
+    let produce = |brokers: &Brokers, node, sequence| {
+        let (mut raw, mut outcome) = (brokers.connect(node), Ok(0));
+        eventually("the batch is stored or refused", || {
+            let reply = raw.produce("t", 0, numbered(sequence));
+            outcome = result(reply.error_code).map(|()| reply.base_offset);
+            !outcome.is_err_and(|code| code.is_retriable())
+        });
+        outcome
+    };
+    brokers.connect("n1").create("t", 1, 3, &[]);
+    assert_eq!(produce(&brokers, "n1", 0), Ok(0));
+    brokers.fleet.run("leader transfer t-0 n1 --yes");
+    brokers.fleet.kill("n1");
+    assert_eq!(produce(&brokers, "n2", 1), Ok(1));
+    brokers.fleet.running.clear();
+    brokers.fleet.run("recover n1 --confirm c");
+    brokers.serve("n1");
+    let outcomes = [2, 2, 4, 3].map(|it| produce(&brokers, "n1", it));
+    let gap = Err(Code::UnknownProducerId);
+    assert_eq!(outcomes, [Ok(1), Ok(1), gap, Ok(2)]);
 }
