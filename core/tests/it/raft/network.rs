@@ -62,6 +62,11 @@ fn random_faults_preserve_safety_and_the_group_recovers() {
 }
 
 #[test]
+fn a_leader_that_late_votes_elect_does_no_harm() {
+    assert!(play(7196).elections > 2);
+}
+
+#[test]
 fn membership_changes_are_safe_and_finish() {
     let number = |name| {
         std::env::var(name)

@@ -355,7 +355,7 @@ impl Operator {
             kept < committed.len(),
         );
         self.note("accepted losses", true);
-        self.world.oracle.committed.truncate(kept);
+        self.world.oracle.forget_commits(kept);
         for known in self.possible() {
             for host in known.members().iter().copied().map(slot) {
                 self.world.hosts[host].call(|raft, out| raft.accept_loss(out));

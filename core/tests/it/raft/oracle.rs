@@ -17,6 +17,8 @@ pub(crate) struct Oracle {
     blocks: BTreeMap<(Index, Term), u32>,
     /// The term and checksum of every block that any node has committed, from index 1.
     pub(crate) committed: Vec<(Term, u32)>,
+    /// The highest index that each term has committed first.
+    commits: BTreeMap<Term, usize>,
     /// Every configuration ever proposed.
     pub(crate) configurations: BTreeMap<(Term, Index), ConfigurationEntry>,
     votes: BTreeMap<(NodeId, Term), NodeId>,
@@ -48,6 +50,12 @@ impl Oracle {
     /// A node that lost its vote may vote again if the first candidate can no longer win.
     pub(crate) fn forget_votes(&mut self, node: NodeId) {
         self.votes.retain(|(voter, _), _| *voter != node);
+    }
+
+    /// A recovery has kept only this many committed blocks.
+    pub(crate) fn forget_commits(&mut self, kept: usize) {
+        self.committed.truncate(kept);
+        self.commits.values_mut().for_each(|it| *it = kept.min(*it));
     }
 
     pub(crate) fn begin_read(&mut self, id: u64) {
@@ -110,7 +118,7 @@ impl Oracle {
                     is_quorum,
                     "elected in term {term}, the votes of {count} are durable"
                 );
-                self.assert_complete(host);
+                self.assert_complete(host, *term);
             }
             Output::Committed { index } => self.observe_commit(hosts, host, last, *index),
             Output::ReadReady { id, index } => {
@@ -128,14 +136,17 @@ impl Oracle {
         }
     }
 
-    /// Checks Leader Completeness: a new leader has every committed block.
-    fn assert_complete(&self, host: &Host) {
+    /// Checks Leader Completeness: a new leader has every block that an earlier term committed. Late votes can
+    /// elect it after a later term has committed more.
+    fn assert_complete(&self, host: &Host, term: Term) {
         let raft = host.raft();
+        let count = self.commits.range(..=term).map(|it| *it.1).max();
+        let committed = &self.committed[..count.unwrap_or(0)];
         assert!(
-            raft.last().0 as usize >= self.committed.len(),
+            raft.last().0 as usize >= committed.len(),
             "leader completeness"
         );
-        for (i, expected) in self.committed.iter().enumerate() {
+        for (i, expected) in committed.iter().enumerate() {
             let index = Index(i as u64 + 1);
             assert_eq!(
                 identity(&host.entry(index)),
@@ -167,6 +178,8 @@ impl Oracle {
             let (is_quorum, count) = count_disks(hosts, &host.configuration_at(last), durable);
             assert!(is_quorum, "{} is committed, durable on {count}", i + 1);
             self.committed.push(entry);
+            let term = host.committed[index.0 as usize - 1].term;
+            self.commits.insert(term, i + 1);
         }
     }
 
