@@ -116,6 +116,8 @@ pub enum Local {
     EnableCatalog,
     /// [`Level`]: the highest for which the node's directory is marked, after marking it for this one.
     MarkLevel(Level),
+    /// [`Level`]: the highest that the node's release supports. Release 0.1.2 refuses it.
+    LatestLevel,
     /// `()`.
     BalanceLeaders,
     /// Whatever the node's Kafka listener answers. Release 0.1.2 refuses it.

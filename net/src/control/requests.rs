@@ -264,6 +264,7 @@ impl Control {
                     .await?;
             }
             Local::MarkLevel(level) => return Ok(encode(&self.mark_level(level).await?)),
+            Local::LatestLevel => return Ok(encode(&Level::LATEST)),
             Local::BalanceLeaders => self.setup.shards.rebalance(),
             Local::ProbeArchive(location, id) => {
                 return Ok(encode(

@@ -145,7 +145,9 @@ impl Control {
     pub(super) async fn plan(&self, change: &Change) -> Result<Plan, Refusal> {
         let mut health = self.health(Some(change)).await;
         if *change == Change::Upgrade && self.catalog().topology().level < Level::LATEST {
-            health.down.extend(self.mark_all(Level::V0).await);
+            health
+                .down
+                .extend(self.below_latest(Local::LatestLevel).await);
         }
         Ok(self.catalog().plan(change, &health)?.0)
     }
@@ -170,7 +172,7 @@ impl Control {
         let catalog = self.catalog().clone();
         let mut health = Health::default();
         if catalog.topology().level < Level::LATEST {
-            health.down = self.mark_all(Level::LATEST).await;
+            health.down = self.below_latest(Local::MarkLevel(Level::LATEST)).await;
         }
         if let (_, Some(action)) = catalog.plan(&Change::Upgrade, &health)?
             && let Err(refusal) = self.commit(author.author(), id, action).await?
@@ -181,12 +183,14 @@ impl Control {
         Ok(Accepted::new(plan, None, self.revision()))
     }
 
-    /// Returns the nodes that have not marked their directories for the level, or do not know the request.
-    async fn mark_all(&self, level: Level) -> BTreeSet<NodeId> {
-        let mut answers = self
-            .ask_all::<Level>(self.all_nodes(), Local::MarkLevel(level))
-            .await;
-        answers.retain(|_, answer| !answer.as_ref().is_ok_and(|(_, marked)| *marked >= level));
+    /// Returns the nodes that answer with a lower level than the latest, or do not know the request.
+    async fn below_latest(&self, request: Local) -> BTreeSet<NodeId> {
+        let mut answers = self.ask_all::<Level>(self.all_nodes(), request).await;
+        answers.retain(|_, answer| {
+            !answer
+                .as_ref()
+                .is_ok_and(|(_, level)| *level >= Level::LATEST)
+        });
         answers.into_keys().collect()
     }
 

@@ -129,6 +129,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             | Local::EnableCatalog
             | Local::ProbeArchive(..)
             | Local::MarkLevel(_)
+            | Local::LatestLevel
             | Local::BalanceLeaders,
         ) => vec![Need::Node],
     }

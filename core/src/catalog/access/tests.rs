@@ -390,6 +390,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("obstacles"), "node"),
         (json!("elections"), "node"),
         (json!("snapshot"), ADMINS),
+        (json!("latest_level"), "node"),
         (json!({"probe_archive": ["/a", 1]}), "node"),
         (
             json!({"import": {"group": 1, "source": 1, "first": 0, "start": 0, "fence": 0}}),

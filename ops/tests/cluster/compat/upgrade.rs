@@ -7,6 +7,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use super::{assert_log, lines, release, released};
+use crate::fleet::Fleet;
 use crate::nodes::{
     CURRENT, Nodes, command, eventually, skip_journal_fill, start, succeed, unused_address,
 };
@@ -186,4 +187,21 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
     served.push(nodes.serve(CURRENT, 2, "--spin never"));
     nodes.await_health(CURRENT);
     stop_and_verify(nodes, served);
+}
+
+#[test]
+fn a_node_can_go_back_to_0_1_2_after_a_refused_upgrade() {
+    let Some(old) = release("0.1.2") else { return };
+    let mut fleet = Fleet::start_with(&old, 3, "--shards 1");
+    fleet.await_health();
+    fleet.kill("n1");
+    fleet.serve("n1", "");
+    fleet.await_health();
+    let cause = "is down, or runs an older release";
+    fleet.fails(5, "cluster upgrade --dry-run", cause);
+    fleet.fails(5, "cluster upgrade", cause);
+    fleet.kill("n1");
+    fleet.binary = old;
+    fleet.serve("n1", "");
+    fleet.await_health();
 }
