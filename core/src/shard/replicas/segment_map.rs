@@ -219,6 +219,15 @@ impl SegmentMap {
         share_from(rest, key(&point)..end, from) + files.map(|it| it.size).sum::<u64>()
     }
 
+    /// The lowest index at which the log is known to end at `offset`.
+    pub(crate) fn first_index_at(&self, offset: Offset) -> Option<Index> {
+        let last = self.last_where(|it| it.next_offset <= offset);
+        let earlier = |point: &Point| self.last_where(|it| it.prev_index < point.prev_index);
+        let points = std::iter::successors(last, earlier);
+        let first = points.take_while(|it| it.next_offset == offset).last();
+        first.map(|it| it.prev_index)
+    }
+
     /// Whether a segment was rebuilt since it had this layout.
     pub(crate) fn is_replaced(&self, number: u32, layout: u32) -> bool {
         self.file(number).is_some_and(|file| file.layout != layout)

@@ -223,3 +223,22 @@ fn large_records_wait_for_the_upgrade_from_0_1_2() {
     assert_eq!(send(raw, "t", wide, 0), (0, 0));
     fleet.run("append t-0 --count 1 --size 2MiB");
 }
+
+#[test]
+fn the_size_of_a_log_includes_a_large_first_record() {
+    let fleet = Fleet::start(1, "--shards 1");
+    fleet.run("log create big --max-record-size 8MiB");
+    let has_about = |mib: u64| {
+        eventually("the size is that of the untrimmed records", || {
+            let size = &fleet.json("log describe big")["size_bytes"];
+            let size: u64 = size.as_str().unwrap().parse().unwrap();
+            size.abs_diff(mib << 20) < 1 << 20
+        });
+    };
+    fleet.run("append big --count 1 --size 5MiB");
+    has_about(5);
+    fleet.run("append big --count 2 --size 3MiB");
+    has_about(11);
+    fleet.run("log trim big --before 1");
+    has_about(6);
+}
