@@ -14,6 +14,7 @@ use super::member::{Joined, Member, Profile, Reply, Synced, answered};
 use super::offsets::Partition;
 use super::rebalance::Timer;
 use crate::wire::Code;
+use crate::wire::consumer::{decode_assignment, subscription};
 use crate::wire::group::{Caller, Identity, SyncRequest, subscribed_topics};
 
 pub(crate) const SESSION_TIMEOUTS: RangeInclusive<Duration> =
@@ -309,6 +310,8 @@ impl Membership {
 
     /// Gives a restarted static member a new id, which fences the old process.
     fn replace(&mut self, old_id: String, join: Join, now: Instant) -> Reply<Joined> {
+        let is_settled = self.state == State::Stable
+            && self.leaves_partitions_unread(&old_id, &join.profile) != Some(true);
         let mut member = self.members.remove(&old_id).expect("it was found");
         member.interrupt(Code::FencedInstanceId);
         member.profile = join.profile;
@@ -319,7 +322,7 @@ impl Membership {
             self.leader.clone_from(&join.member);
         }
         // During a rebalance, the leader may be assigning partitions to the old id.
-        if self.state != State::Stable || self.elect_protocol() != self.protocol {
+        if !is_settled || self.elect_protocol() != self.protocol {
             self.rebalance(now);
             return reply;
         }
@@ -333,6 +336,29 @@ impl Membership {
         self.answer_join(&join.member, joined);
         self.needs_saving = true;
         reply
+    }
+
+    /// Whether a static member restarts with other topics, or before it has released partitions and asked for
+    /// the second rebalance of the cooperative protocol. `None` unless the members are consumers.
+    fn leaves_partitions_unread(&self, id: &str, new: &Profile) -> Option<bool> {
+        (self.protocol_type == CONSUMER).then_some(())?;
+        let member = &self.members[id];
+        let (topics, kept) = subscription(member.profile.metadata(&self.protocol)?)?;
+        let mut unassigned: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
+        for (topic, indexes) in kept.into_iter().filter(|it| !it.1.is_empty()) {
+            unassigned.entry(topic).or_default().extend(indexes);
+        }
+        for owner in [member].into_iter().chain(self.members.values()) {
+            if unassigned.is_empty() {
+                break;
+            }
+            for (topic, indexes) in decode_assignment(&owner.assignment)?.0 {
+                let mut left = unassigned.remove(&topic).unwrap_or_default();
+                indexes.iter().for_each(|it| _ = left.remove(it));
+                unassigned.extend((!left.is_empty()).then_some((topic, left)));
+            }
+        }
+        Some(!unassigned.is_empty() || subscription(new.metadata(&self.protocol)?)?.0 != topics)
     }
 
     pub(super) fn answer_join(&mut self, id: &str, joined: Joined) {

@@ -304,3 +304,19 @@ fn a_classic_member_keeps_its_partitions_and_commits_through_both_migrations() {
     assert_eq!((joined.generation, &*joined.leader), (6, "a"));
     assert_eq!(rig.commit_in("a", 4, 0), Err(Code::IllegalGeneration));
 }
+
+#[test]
+fn a_classic_static_member_restarts_with_a_rebalance_if_partitions_would_stay_unread() {
+    let join = |id, topic: &str, kept| {
+        with_metadata(first(id), &keeping(&[topic.into()].into(), &of_t(kept)))
+    };
+    let cases: [(&[i32], _); 3] = [(&[0, 1], "t"), (&[0], "t"), (&[0, 1], "u")];
+    let generations = cases.map(|(assigned, topic)| {
+        let mut rig = Rig::new();
+        rig.form(vec![join("a-1", "t", &[0, 1])]);
+        let group = &mut rig.groups.by_name.get_mut("g").unwrap().membership;
+        group.members.get_mut("a-1").unwrap().assignment = assignment(&of_t(assigned));
+        answer(rig.join(join("a-2", topic, &[]))).generation
+    });
+    assert_eq!(generations, [1, 2, 2]);
+}
