@@ -415,6 +415,13 @@ fn audit(disk: &Disk, node: usize) {
     else {
         return;
     };
+    // A node reads an unreadable sector as zeros. If it held only zeros, there is nothing to repair.
+    let mut readable = disk.clone();
+    readable.unreadable.retain(|(name, sector)| {
+        let bytes = disk.files[name].chunks(SECTOR_SIZE).nth(*sector);
+        bytes.is_some_and(|it| it.iter().any(|byte| *byte != 0))
+    });
+    let disk = &readable;
     let mut audit = Audit::new(CLUSTER, node_tag(node), GROUP);
     // If the journal was damaged while the node ran, its checkpoint may be outdated and name
     // segments that were since deleted. Start at the first segment that exists.
@@ -440,6 +447,20 @@ fn audit(disk: &Disk, node: usize) {
     }
     let faults = audit.finish(Some(checkpoint.base())).faults;
     assert!(faults.is_empty(), "node {node}: {faults:#?}");
+}
+
+#[test]
+fn an_unreadable_sector_of_zeros_is_harmless() {
+    let (base, old) = make_base(0);
+    let case = Case {
+        kind: Kind::Segment,
+        damage: Damage::Unreadable,
+        target: Target::Follower,
+        timing: Timing::Running,
+        hits: vec![(2, File::Segment(GROUP, 0), 14)],
+        loses_ends: false,
+    };
+    assert_eq!(play(&base, &old, &case).0, Outcome::Harmless);
 }
 
 #[test]
