@@ -314,3 +314,15 @@ tests:
             exp_annotations:
               summary: "bad has found a missing or corrupt object in the archive."
               description: "'ringwood status' names it. Put it back, or restore the log from a backup."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_cluster_restoring_logs{job="recent"}', values: 0+0x30 1+0x40 }
+      - { series: 'ringwood_cluster_restoring_logs{job="ringwood"}', values: 2+0x70 }
+    alert_rule_test:
+      - eval_time: 70m
+        alertname: RingwoodRestoreUnfinished
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood }
+            exp_annotations:
+              summary: "The clients of some logs have waited an hour for a restore."
+              description: "'ringwood log list' shows the logs. Run 'ringwood backup restore-log' unless it is running."

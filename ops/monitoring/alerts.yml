@@ -107,6 +107,13 @@ groups:
         annotations:
           summary: "The last backup is over 26 hours old."
           description: "Check the job that runs 'ringwood backup create'."
+      - alert: RingwoodRestoreUnfinished
+        expr: max by (job) (ringwood_cluster_restoring_logs) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The clients of some logs have waited an hour for a restore."
+          description: "'ringwood log list' shows the logs. Run 'ringwood backup restore-log' unless it is running."
       - alert: RingwoodCompactionFailing
         expr: ringwood_compaction_failing_logs > 0
         for: 15m
