@@ -143,7 +143,10 @@ final class ConsumerGroups extends Groups {
 
         @Override
         public void onPartitionsLost(Collection<TopicPartition> partitions) {
-            faults.add("lost " + partitions);
+            // The classic client also calls this if it is closed during a rebalance.
+            if (!stops) {
+                faults.add("lost " + partitions);
+            }
             onPartitionsRevoked(partitions);
         }
     }
