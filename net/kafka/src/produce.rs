@@ -24,6 +24,7 @@ use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
 use tokio::time::timeout;
 
 use crate::access::{Operation, User};
+use crate::gaps::StreamId;
 use crate::leaders::Hint;
 use crate::memory::{Charge, LARGE_CHECK_COUNT, Owner, Pool};
 use crate::names::log_name;
@@ -31,7 +32,7 @@ use crate::partition::Partition;
 use crate::settings::Rules;
 use crate::wire::request::{ByPartition, Produce, TopicRef};
 use crate::wire::{Code, Error, batch, code_of, status, text};
-use crate::{APPEND_TIMEOUT, Broker};
+use crate::{APPEND_TIMEOUT, Broker, lock};
 
 /// Kafka's sequences wrap here, and the log's do not.
 const SEQUENCE_PERIOD: u64 = 1 << 31;
@@ -57,20 +58,18 @@ pub(crate) struct Producer {
     allows_zstd: bool,
     /// Its reply can name another leader.
     follows_leaders: bool,
-    /// By log, producer id and epoch.
-    streams: BTreeMap<(GroupId, u64, u32), Rc<Stream>>,
+    streams: BTreeMap<StreamId, Rc<Stream>>,
 }
 
 /// The batches that an idempotent producer sends to one log.
 struct Stream {
+    id: StreamId,
     /// A recent full sequence, and when the log reported it.
     near: Cell<Option<(u64, Instant)>>,
     /// One permit per append whose reply is unsent. The log recognises a retry of only so many.
     window: Arc<Semaphore>,
     /// The lowest sequence that has failed and that the client will send again, and when it failed.
     failed: Cell<Option<(u64, Instant)>>,
-    /// The last sequence that was out of order.
-    early: Cell<Option<u64>>,
     /// `None` if the stream lasts for only one batch.
     hint: Option<Cell<Hint>>,
     _memory: Charge,
@@ -398,10 +397,10 @@ impl Producer {
         }
         let has_room = self.memory.free(&self.owner) > 0;
         let stream = Rc::new(Stream {
+            id: key,
             near: Cell::new(hint.is_some().then(|| (0, Instant::now()))),
             window: Arc::new(Semaphore::new(PRODUCER_WINDOW)),
             failed: Cell::new(None),
-            early: Cell::new(None),
             hint: has_room.then(|| hint.unwrap_or_default()),
             _memory: self.memory.charge(&self.owner, STREAM_SIZE),
         });
@@ -457,11 +456,10 @@ impl Stream {
         }
     }
 
-    /// After a leader change, another listener may still store the batch before this one. Clients retry a
-    /// batch only once the earlier ones are answered, so its second gap is final.
+    /// Whether another listener may still store the batch before this one.
     fn may_have_overtaken(&self, broker: &Broker, sequence: u64) -> bool {
-        let is_first = self.early.replace(Some(sequence)) != Some(sequence);
-        is_first && self.hint.is_some() && broker.topology().nodes.len() > 1
+        broker.topology().nodes.len() > 1
+            && lock(&broker.gaps).insert(self.id, sequence, Instant::now())
     }
 
     /// A gap behind a failed batch closes when the client retries both. Clients treat a gap as fatal

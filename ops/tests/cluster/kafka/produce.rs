@@ -201,7 +201,8 @@ fn a_batch_that_overtakes_one_at_another_listener_can_be_sent_again() {
     assert_eq!(new.produce("t", 0, sequenced(2)).error_code, retry);
     assert_eq!(old.produce("t", 0, sequenced(1)).base_offset, 1);
     assert_eq!(new.produce("t", 0, sequenced(2)).base_offset, 2);
-    let gap = [4, 4].map(|it| new.produce("t", 0, sequenced(it)).error_code);
+    // The retries also end for a client that reconnects before each.
+    let gap = ["n2"; 2].map(|it| brokers.connect(it).produce("t", 0, sequenced(4)).error_code);
     assert_eq!(gap, [retry, Code::OutOfOrderSequenceNumber.code()]);
 }
 

@@ -1,0 +1,45 @@
+//! The batches that have arrived out of sequence.
+//!
+//! After a leader change, another listener may still store the batch before such a one. Clients retry a
+//! batch only once the earlier ones are answered, so its first gap may close, and its second is final.
+//! All connections share this record, because a client may reconnect before each retry.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use ringwood_core::id::GroupId;
+
+const COUNT_MAX: usize = 4096;
+/// Longer than a client takes to retry.
+const KEEP_TIME_MIN: Duration = Duration::from_secs(60);
+
+/// A log, and a producer's id and epoch.
+pub(crate) type StreamId = (GroupId, u64, u32);
+
+#[derive(Default)]
+pub(crate) struct Gaps(BTreeMap<(StreamId, u64), Instant>);
+
+impl Gaps {
+    /// Returns whether the client should retry. A gap that finds no room is final, so that retries always end.
+    pub(crate) fn insert(&mut self, stream: StreamId, sequence: u64, now: Instant) -> bool {
+        if self.0.len() == COUNT_MAX {
+            self.0.retain(|_, at| now - *at < KEEP_TIME_MIN);
+        }
+        self.0.len() < COUNT_MAX && self.0.insert((stream, sequence), now).is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_batch_is_retried_twice_however_many_have_gaps() {
+        let (mut gaps, now) = (Gaps::default(), Instant::now());
+        let retried = [now, now, now + KEEP_TIME_MIN].map(|now| {
+            let streams = (0..2 * COUNT_MAX as u64).map(|id| (GroupId(1), id, 0));
+            streams.filter(|it| gaps.insert(*it, 5, now)).count()
+        });
+        assert_eq!(retried, [COUNT_MAX, 0, COUNT_MAX]);
+    }
+}
