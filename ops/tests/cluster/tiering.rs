@@ -130,7 +130,14 @@ fn a_log_of_ten_times_the_disks_is_whole_after_kills_and_an_outage_that_fills_th
             break;
         } else if round == 1 {
             kill_process(pid_of(&s3.server.0), Signal::STOP).unwrap();
-            await_alarm(fleet, "journal full");
+            await_alarm(fleet, "disk full");
+            // One log can reach the limit of its backlog before the journal is full.
+            let end = || fleet.json("log describe a")["end_offset"].clone();
+            eventually("the appends stop", || {
+                let before = end();
+                std::thread::sleep(Duration::from_secs(2));
+                before.is_string() && end() == before
+            });
         }
         fleet.kill(name);
         serve(fleet, name, &s3);
