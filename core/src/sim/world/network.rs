@@ -12,6 +12,9 @@ use crate::sim::plan::swarm::Swarm;
 use crate::sim::report::marks::Marks;
 use crate::sim::rng::Rng;
 
+/// A reset can discard the resets before it. Without this limit, none might reach a busy sender on a slow link.
+const LOST_RESET_COUNT_MAX: u32 = 500;
+
 /// The index of a node or client. Nodes come first.
 pub(crate) type Party = usize;
 
@@ -75,6 +78,7 @@ pub(crate) struct Stream {
     /// When each queue's next delivery event is scheduled. Later events are stale.
     pub(crate) delivery_at: [Nanos; 2],
     has_sent: [bool; 2],
+    reset_count: u32,
     /// By direction: the sender lost power, so nothing is retransmitted.
     has_lost_power: [bool; 2],
     /// The connection never drops, duplicates or reorders frames.
@@ -130,6 +134,7 @@ impl Network {
             sizes: [0; 2],
             delivery_at: [Nanos(0); 2],
             has_sent: [false; 2],
+            reset_count: 0,
             has_lost_power: [false; 2],
             is_reliable,
         });
@@ -347,7 +352,8 @@ impl Network {
             return Sent::default();
         };
         let queue = &mut stream.queues[direction as usize];
-        if is_abrupt {
+        if is_abrupt && stream.reset_count < LOST_RESET_COUNT_MAX {
+            stream.reset_count += 1;
             let kept = rng.below(queue.len() as u64 + 1) as usize;
             queue.truncate(kept);
             if let Some(Queued {
