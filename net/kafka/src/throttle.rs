@@ -48,12 +48,7 @@ pub(crate) struct Metered {
 }
 
 /// A bucket and its total at some moment. A request waits only for those bytes, so later ones cannot prolong the wait.
-pub(crate) struct Mark {
-    bucket: Arc<Bucket>,
-    total: u64,
-    /// The wait ends by this time, even if the quota is lowered. The client would otherwise time out.
-    deadline: Instant,
-}
+pub(crate) struct Mark(Arc<Bucket>, u64);
 
 /// The direction and client id of a Produce or Fetch request. A longer id is cut off.
 pub(crate) fn classify(mut head: &[u8]) -> Option<(Direction, Cow<'_, str>)> {
@@ -86,27 +81,27 @@ impl Broker {
             Direction::Produce => (produced.take(), FIRST_PRODUCE_WAIT_MAX),
             Direction::Fetch => (None, FETCH_WAIT_MAX),
         };
+        let mut wait_max = Duration::MAX;
         loop {
             let quota = (self.security.policy()).quota(direction, &user.principal, client)?;
             let now = Instant::now();
             let bucket =
                 lock(&self.throttle.buckets).get(direction, (&user.owner, client), quota, now);
-            let (total, deadline) = match mark.take() {
-                Some(it) if Arc::ptr_eq(&it.bucket, &bucket) => (it.total, it.deadline),
-                _ => (bucket.total(), start + unannounced_max),
+            let total = match mark.take() {
+                Some(Mark(marked, total)) if Arc::ptr_eq(&marked, &bucket) => total,
+                _ => {
+                    wait_max = unannounced_max;
+                    bucket.total()
+                }
             };
             let mut debt = bucket.debt_up_to(total, now);
-            if debt.is_zero() || now >= deadline {
+            if debt.is_zero() || now - start >= wait_max {
                 let is_overdue = !debt.is_zero();
                 if direction == Direction::Produce {
                     bucket.take(size, now);
                     let total = bucket.total();
                     debt = bucket.debt_up_to(total, now);
-                    *produced = Some(Mark {
-                        bucket: Arc::clone(&bucket),
-                        total,
-                        deadline: now + debt,
-                    });
+                    *produced = Some(Mark(Arc::clone(&bucket), total));
                 }
                 return Some(Metered {
                     direction,
@@ -116,11 +111,7 @@ impl Broker {
                     is_overdue,
                 });
             }
-            mark = Some(Mark {
-                bucket,
-                total,
-                deadline,
-            });
+            mark = Some(Mark(bucket, total));
             waiting.get_or_insert_with(|| Counted::new(&self.counters.throttled_connections));
             sleep(debt.min(RECHECK_INTERVAL)).await;
             user.has_rights().then_some(())?;

@@ -19,7 +19,7 @@ pub(super) struct Bucket {
     level: Mutex<Level>,
 }
 
-/// It counts bytes and not time, so a new rate also applies to an old debt.
+/// It counts bytes and not time, so a higher rate also applies to an old debt.
 struct Level {
     /// Negative for a debt.
     bytes: f64,
@@ -49,6 +49,14 @@ impl Level {
         let capacity = self.rate * BURST_SECONDS;
         (self.bytes, self.at) = (capacity.min(self.bytes + earned), self.at.max(now));
         self.bytes >= capacity
+    }
+
+    /// A debt keeps its duration under a lower rate. Clients would otherwise time out over their earlier bytes.
+    fn set_rate(&mut self, rate: f64) {
+        if rate < self.rate && self.bytes < 0.0 {
+            self.bytes *= rate / self.rate;
+        }
+        self.rate = rate;
     }
 }
 
@@ -112,7 +120,7 @@ impl Buckets {
                 }),
             })
         });
-        lock(&bucket.level).rate = rate;
+        lock(&bucket.level).set_rate(rate);
         Arc::clone(bucket)
     }
 }
@@ -166,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_debt_outlasts_a_sweep_and_is_repaid_at_the_present_rate() {
+    fn a_debt_outlasts_a_sweep_and_only_a_higher_rate_changes_its_duration() {
         let (mut buckets, start) = (Buckets::default(), Instant::now());
         let mut take = |rate, size, now| {
             buckets
@@ -176,6 +184,7 @@ mod tests {
         assert_eq!(take(100, 500_100, start), 5000 * SECOND);
         assert_eq!(take(100, 0, start + 1000 * SECOND), 4000 * SECOND);
         assert_eq!(take(400_000, 0, start + 1000 * SECOND), SECOND);
+        assert_eq!(take(50_000, 0, start + 1000 * SECOND), SECOND);
     }
 
     #[test]

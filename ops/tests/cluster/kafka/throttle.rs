@@ -43,11 +43,11 @@ async fn a_client_in_debt_is_answered_and_then_held_until_its_quota_is_raised_or
     (0..11).for_each(|_| drop(brokers.connect("n1").call(9, &write)));
     assert!(start.elapsed() >= Duration::from_secs(1));
 
-    // A lower quota does not prolong the pause that a client was told, because it would time out.
+    // A lower quota applies only to new bytes, in this pause and in the next.
     let large = produce("t", 0, record(vec![0; 1_000_000]));
     assert!((1000..5000).contains(&first.call(9, &large).throttle_time_ms));
     set("test", Direction::Produce, Some(20)).await;
-    assert!(first.call(9, &write).throttle_time_ms > 4_900_000);
+    assert!((4_900_000..5_100_000).contains(&first.call(9, &write).throttle_time_ms));
 
     for release in [Some(1 << 30), None] {
         set("test", Direction::Produce, Some(1 << 30)).await;
