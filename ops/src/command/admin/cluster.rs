@@ -10,7 +10,7 @@ use super::{Ask, Flags, overview, parse_optional, print, wait_until};
 use crate::backup::archive::normalise;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
-use crate::cli::output::Wide;
+use crate::cli::output::{self, Wide};
 use crate::cli::signals;
 use crate::cli::units::{parse_duration, parse_rate, show_size};
 use crate::command::init::parse_shards;
@@ -134,9 +134,21 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             Ok(Exit::Ok)
         }
         Subcommand::Upgrade(flags) => {
-            flags
-                .run(&client, Change::Upgrade, Ask::OnTerminal, global)
-                .await
+            let is_applied = !flags.dry_run;
+            let exit = (flags.run(&client, Change::Upgrade, Ask::OnTerminal, global)).await?;
+            // A leader of an older release has upgraded to the last level that it knows.
+            if is_applied
+                && overview(&client)
+                    .await
+                    .is_ok_and(|it| it.problem.is_none() && it.level < Level::LATEST.0)
+            {
+                output::message(format!(
+                    "warning: the feature level stays below {}, because the catalog's leader runs an older \
+                     release; run this release on every node, and repeat the command",
+                    Level::LATEST.0
+                ));
+            }
+            Ok(exit)
         }
     }
 }

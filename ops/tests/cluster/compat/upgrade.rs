@@ -194,6 +194,8 @@ fn a_node_can_go_back_to_0_1_2_after_a_refused_upgrade() {
     let Some(old) = release("0.1.2") else { return };
     let mut fleet = Fleet::start_with(&old, 3, "--shards 1");
     fleet.await_health();
+    let warning = stderr(&feed(&mut fleet.command("cluster upgrade"), b"")).to_string();
+    assert!(warning.contains("level stays below 3"), "{warning}");
     fleet.kill("n1");
     fleet.serve("n1", "");
     fleet.await_health();
