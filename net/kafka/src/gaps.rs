@@ -7,14 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ringwood_core::id::GroupId;
+use crate::produce::StreamId;
 
 const COUNT_MAX: usize = 4096;
 /// Longer than a client takes to retry.
 const KEEP_TIME_MIN: Duration = Duration::from_secs(60);
-
-/// A log, and a producer's id and epoch.
-pub(crate) type StreamId = (GroupId, u64, u32);
 
 #[derive(Default)]
 pub(crate) struct Gaps(BTreeMap<(StreamId, u64), Instant>);
@@ -37,7 +34,7 @@ mod tests {
     fn no_batch_is_retried_twice_however_many_have_gaps() {
         let (mut gaps, now) = (Gaps::default(), Instant::now());
         let retried = [now, now, now + KEEP_TIME_MIN].map(|now| {
-            let streams = (0..2 * COUNT_MAX as u64).map(|id| (GroupId(1), id, 0));
+            let streams = (0..2 * COUNT_MAX as u64).map(|id| ((1, 0), id, 0));
             streams.filter(|it| gaps.insert(*it, 5, now)).count()
         });
         assert_eq!(retried, [COUNT_MAX, 0, COUNT_MAX]);

@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -11,7 +12,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
-use ringwood_core::id::GroupId;
 use ringwood_core::limits::{LARGE_PLAIN_SIZE_MAX, PRODUCER_WINDOW};
 use ringwood_core::log::block::batch::{
     self as kafka, APPEND_TIME, CODEC_MASK, NO_TIMESTAMP, TRANSACTIONAL,
@@ -24,7 +24,6 @@ use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
 use tokio::time::timeout;
 
 use crate::access::{Operation, User};
-use crate::gaps::StreamId;
 use crate::leaders::Hint;
 use crate::memory::{Charge, LARGE_CHECK_COUNT, Owner, Pool};
 use crate::names::log_name;
@@ -41,7 +40,12 @@ const SEQUENCE_CACHE_TIME: Duration = Duration::from_secs(30);
 /// After this time, a client has sent a failed batch again, perhaps to another listener.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(5);
 /// The memory of a [`Stream`], with its window and its entry in the map.
-const STREAM_SIZE: usize = 256;
+const STREAM_SIZE: usize = 288;
+
+/// The hash of a topic as requests name it, and a partition. Its log may not exist yet.
+type Destination = (u64, i32);
+/// Adds a producer's id and epoch.
+pub(crate) type StreamId = (Destination, u64, u32);
 
 /// The state of one connection.
 pub(crate) struct Producer {
@@ -61,7 +65,7 @@ pub(crate) struct Producer {
     streams: BTreeMap<StreamId, Rc<Stream>>,
 }
 
-/// The batches that an idempotent producer sends to one log.
+/// The batches that an idempotent producer sends to one partition.
 struct Stream {
     id: StreamId,
     /// A recent full sequence, and when the log reported it.
@@ -264,15 +268,20 @@ impl Producer {
                 Ok((broker.rules(&name).await?, name))
             };
             let (target, mut results) = (target.await, Vec::new());
+            let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&topic);
             for (index, records) in partitions {
+                let to = (hash, index);
                 let result = match &target {
                     Ok((rules, name)) => {
                         let (log, window) = (log_name(name, index), &mut submitted.window);
-                        self.submit_batch(broker, &log, rules, records, window)
+                        self.submit_batch(broker, to, &log, rules, records.clone(), window)
                             .await
                     }
                     Err(code) => Err((*code).into()),
                 };
+                if result.as_ref().is_err_and(|it| it.0.is_retriable()) {
+                    self.expect_retry(to, records);
+                }
                 results.push((index, result));
                 tokio::task::coop::consume_budget().await;
             }
@@ -281,9 +290,18 @@ impl Producer {
         submitted
     }
 
+    /// Keeps later batches behind a refused one. librdkafka takes their success for that of all earlier ones.
+    fn expect_retry(&mut self, to: Destination, records: Bytes) {
+        if let Some(producer) = kafka::Batch::parse(records).and_then(|it| it.producer()) {
+            self.stream(to, producer.id, producer.epoch)
+                .on_refusal(producer);
+        }
+    }
+
     async fn submit_batch(
         &mut self,
         broker: &Broker,
+        to: Destination,
         log: &str,
         rules: &Rules,
         records: Bytes,
@@ -298,7 +316,7 @@ impl Producer {
         }
         let stream = batch
             .producer()
-            .map(|it| (self.stream(group, it.id, it.epoch), it));
+            .map(|it| (self.stream(to, it.id, it.epoch), it));
         let (owner, pool) = (Owner::Log(group), &broker.memory.appends);
         // Everything that can wait comes before the records are decompressed.
         let admit = timeout(APPEND_TIMEOUT, async {
@@ -332,10 +350,7 @@ impl Producer {
             )),
         };
         if let (Err(_), Some((stream, producer))) = (&admitted, &stream) {
-            stream.on_failure(widen(
-                producer.sequence,
-                stream.near.get().map_or(0, |it| it.0),
-            ));
+            stream.on_refusal(*producer);
         }
         let position = admitted?;
 
@@ -382,13 +397,13 @@ impl Producer {
     }
 
     /// Without memory, a stream lasts for only one batch, which then has to ask the log for its sequence.
-    fn stream(&mut self, group: GroupId, id: u64, epoch: u32) -> Rc<Stream> {
-        let key = (group, id, epoch);
+    fn stream(&mut self, to: Destination, id: u64, epoch: u32) -> Rc<Stream> {
+        let key = (to, id, epoch);
         if let Some(stream) = self.streams.get(&key) {
             return Rc::clone(stream);
         }
         // With KIP-890, each transaction has a new epoch. Its sequences start at 0.
-        let older = self.streams.extract_if((group, id, 0)..key, |_, _| true);
+        let older = self.streams.extract_if((to, id, 0)..key, |_, _| true);
         let hint = older
             .last()
             .map(|(_, it)| it.hint.clone().unwrap_or_default());
@@ -448,6 +463,13 @@ impl Stream {
     fn follows_failure(&self, sequence: u64) -> bool {
         let failed = self.failed.get();
         failed.is_some_and(|(failed, at)| failed < sequence && at.elapsed() < RETRY_TIME_MAX)
+    }
+
+    fn on_refusal(&self, producer: kafka::Producer) {
+        self.on_failure(widen(
+            producer.sequence,
+            self.near.get().map_or(0, |it| it.0),
+        ));
     }
 
     fn on_failure(&self, sequence: u64) {
@@ -597,13 +619,13 @@ mod tests {
         let memory = Pool::new(10 * STREAM_SIZE, 10 * STREAM_SIZE);
         let mut connections = [(); 5].map(|()| Producer::new(&memory));
         for connection in &mut connections {
-            (0..10).for_each(|id| drop(connection.stream(GroupId(1), id, 0)));
+            (0..10).for_each(|id| drop(connection.stream((0, 1), id, 0)));
         }
         assert_eq!(
             connections.each_ref().map(|it| it.streams.len()),
             [10, 0, 0, 0, 0]
         );
-        connections[0].stream(GroupId(1), 10, 0);
+        connections[0].stream((0, 1), 10, 0);
         assert_eq!(memory.free(&Owner::Anonymous), 9 * STREAM_SIZE);
     }
 
@@ -611,9 +633,9 @@ mod tests {
     fn a_new_epoch_replaces_the_stream_of_the_one_before() {
         let mut connection = Producer::new(&Pool::new(1 << 20, 1 << 20));
         for (log, epoch) in [(1, 0), (2, 0), (1, 1), (1, 2)] {
-            connection.stream(GroupId(log), 7, epoch);
+            connection.stream((0, log), 7, epoch);
         }
-        let keys = Vec::from_iter(connection.streams.keys().map(|it| (it.0.0, it.2)));
+        let keys = Vec::from_iter(connection.streams.keys().map(|it| (it.0.1, it.2)));
         assert_eq!(keys, [(1, 2), (2, 0)]);
     }
 

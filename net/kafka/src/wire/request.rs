@@ -75,7 +75,7 @@ pub(crate) struct Header {
 }
 
 /// A topic as a request names it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum TopicRef {
     Name(String),
     Id(Uuid),

@@ -223,3 +223,19 @@ fn a_partition_that_awaits_its_restore_refuses_batches_without_waiting() {
         raw.produce("t", 0, sequenced(0)).base_offset == 0
     });
 }
+
+#[test]
+fn no_batch_overtakes_one_that_came_before_its_topic() {
+    let brokers = Brokers::start(1, "");
+    let (mut raw, mut admin) = (brokers.connect("n1"), brokers.connect("n1"));
+    // The listener expects the retry for five seconds, which a busy machine can exceed.
+    let topic = ["a", "b", "c"].into_iter().find(|topic| {
+        let early = raw.produce(topic, 0, sequenced(0)).error_code;
+        assert_eq!(early, Code::UnknownTopicOrPartition.code());
+        admin.create(topic, 1, 1, &[]);
+        raw.produce(topic, 0, sequenced(1)).error_code == Code::NotEnoughReplicas.code()
+    });
+    let topic = topic.expect("the second batch was stored without the first");
+    let offsets = [0, 1].map(|it| raw.produce(topic, 0, sequenced(it)).base_offset);
+    assert_eq!(offsets, [0, 1]);
+}
