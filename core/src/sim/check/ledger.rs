@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use self::group_state::GroupState;
 use super::journal::{Batch, Item};
 use crate::id::{GroupId, Index, Lsn, NodeId, Term};
+use crate::log::journal::Tombstone;
 use crate::log::ring::Ring;
 use crate::log::{HardState, WriteId};
 use crate::raft::Raft;
@@ -403,8 +404,10 @@ impl Ledger {
             // A write in flight may have added a vote in the same term, or a later term.
             let is_later = is.hard.term == was.hard.term && was.hard.vote.is_none();
             let has_vote = is.hard.term > was.hard.term || is_later || is.hard == was.hard;
+            // Damage can bring back a block of a deleted log. Its replica is opened only to be deleted again.
+            let is_deleted = was.first_segment == Tombstone::FINAL.next_segment;
             assert!(
-                *is_whole || has_vote || doubt.vote,
+                *is_whole || has_vote || doubt.vote || is_deleted,
                 "a replica lost a vote without becoming unsure: {:?} was {:?}",
                 is.hard,
                 was.hard
