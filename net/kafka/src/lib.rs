@@ -24,7 +24,7 @@
 //! | `login`, `scram`, `access` | TLS, SASL and grants |
 //! | `names`, `survey`, `metadata` | topics as logs; brokers and leaders |
 //! | `partition` | the bounds, reads, appends and transaction steps of a partition's log |
-//! | `produce`, `gaps`, `fetch`, `tails`, `offsets` | records |
+//! | `produce`, `fetch`, `tails`, `offsets` | records |
 //! | `offsets_topic` | `__consumer_offsets`, for monitors |
 //! | `epochs`, `leaders` | how clients learn of lost records, and of a new leader |
 //! | `racks`, `follower` | which replica a consumer reads, and reads from this node's |
@@ -40,7 +40,6 @@ mod dispatch;
 mod epochs;
 mod fetch;
 mod follower;
-mod gaps;
 mod group;
 mod leaders;
 mod login;
@@ -255,7 +254,7 @@ struct Common {
     /// Counts DeleteTopics requests. After one, a thread's client may know a name's former log.
     deletions: AtomicU64,
     starts: Mutex<offsets::Starts>,
-    gaps: Mutex<gaps::Gaps>,
+    gaps: Mutex<produce::gaps::Gaps>,
     /// The producers whose offsets are awaited; at most one for each connection.
     announced: Mutex<BTreeSet<i64>>,
     counters: Arc<Counters>,

@@ -33,6 +33,8 @@ use crate::wire::request::{ByPartition, Produce, TopicRef};
 use crate::wire::{Code, Error, batch, code_of, status, text};
 use crate::{APPEND_TIMEOUT, Broker, lock};
 
+pub(crate) mod gaps;
+
 /// Kafka's sequences wrap here, and the log's do not.
 const SEQUENCE_PERIOD: u64 = 1 << 31;
 /// No producer advances half a period within this time.

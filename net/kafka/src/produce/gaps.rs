@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::produce::StreamId;
+use super::StreamId;
 
 const COUNT_MAX: usize = 4096;
 /// Longer than a client takes to retry.
