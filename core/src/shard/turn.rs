@@ -45,7 +45,7 @@ impl Shard {
             self.cx.deadline = now.after(OPENING_INTERVAL);
             return;
         }
-        self.peers.liveness.on_stall(self.cx.lateness());
+        self.peers.liveness.on_stall(now, self.cx.lateness());
         self.replication().answer_vote_requests();
         self.route_events();
         self.peers().retune();

@@ -125,6 +125,8 @@ pub(crate) struct Liveness {
     stalls: Samples,
     /// The longest stall since the last retuning.
     stall_max: Nanos,
+    /// The end of the last stall that was longer than [`OUTAGE_MAX`].
+    thawed_at: Option<Nanos>,
     /// The timeouts of each replica set, by its members.
     sets: BTreeMap<Vec<NodeId>, SetTimeouts>,
     /// The set with the longest timeout, but with the shortest heartbeat interval of any.
@@ -174,6 +176,7 @@ impl Liveness {
             back_off: BackOff::default(),
             stalls: Samples::new(),
             stall_max: Nanos(0),
+            thawed_at: None,
             sets: BTreeMap::new(),
             overall: SetTimeouts::UNMEASURED,
             heartbeat_at: now,
@@ -325,7 +328,15 @@ impl Liveness {
     }
 
     /// Only the longest stall per interval counts: a busy loop has thousands of timely turns.
-    pub(crate) fn on_stall(&mut self, stall: Nanos) {
+    pub(crate) fn on_stall(&mut self, now: Nanos, stall: Nanos) {
+        if stall > OUTAGE_MAX {
+            // A freeze is a failure, and must not slow down the next failover. Freezes that follow each
+            // other so closely that the node hardly runs are starvation.
+            let earlier = self.thawed_at.replace(now);
+            if earlier.is_none_or(|at| now.since(at).since(stall) > OUTAGE_MAX) {
+                return;
+            }
+        }
         self.stall_max = self.stall_max.max(stall);
     }
 

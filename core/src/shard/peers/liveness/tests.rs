@@ -186,7 +186,7 @@ fn stalls_raise_the_timeout() {
     let now = Nanos::from_millis(1_000);
     for _ in 0..50 {
         liveness.on_echo(now, Nanos(0), A, Nanos(now.0 - 1_000));
-        liveness.on_stall(Nanos::from_millis(20));
+        liveness.on_stall(now, Nanos::from_millis(20));
     }
     liveness.maybe_retune(now);
     assert_near(liveness.timeouts().election, Nanos::from_millis(160));
@@ -333,13 +333,36 @@ fn single_freezes_do_not_raise_the_timeout() {
     for round in 0..4_000 {
         let freeze = if round % 1_000 == 900 { 1_200 } else { 0 };
         now = now.after(Nanos::from_millis(6 + freeze));
-        liveness.on_stall(Nanos::from_millis(freeze));
+        liveness.on_stall(now, Nanos::from_millis(freeze));
         let sent_at = Nanos(now.0 - Nanos::from_millis(freeze).0 - 200_000);
         liveness.on_echo(now, Nanos::from_millis(freeze), A, sent_at);
         liveness.on_heartbeat(now, A, timings(ELECTION_MIN));
         liveness.maybe_retune(now);
     }
     assert_eq!(liveness.timeouts().election, ELECTION_MIN);
+}
+
+/// The longest timeout of a node that runs for `running_ms` between freezes of a second.
+fn timeout_between_freezes(running_ms: u64) -> Nanos {
+    let (mut liveness, mut longest) = (liveness(), Nanos(0));
+    let mut now = Nanos::from_millis(1_000);
+    for round in 1..=4_000 {
+        let freeze = Nanos::from_millis(1_000 * u64::from(round % (running_ms / 5) == 0));
+        now = now.after(Nanos::from_millis(5)).after(freeze);
+        liveness.on_stall(now, freeze);
+        liveness.on_echo(now, Nanos(0), A, Nanos(now.0 - 200_000));
+        liveness.maybe_retune(now);
+        if round > 100 {
+            longest = longest.max(liveness.timeouts().election);
+        }
+    }
+    longest
+}
+
+#[test]
+fn repeated_freezes_raise_the_timeout_only_if_the_node_hardly_runs() {
+    assert_eq!(timeout_between_freezes(1_000), ELECTION_MIN);
+    assert_eq!(timeout_between_freezes(200), ELECTION_MAX);
 }
 
 #[test]
@@ -349,7 +372,7 @@ fn starvation_raises_the_timeout() {
     for round in 0..400 {
         let stall = if round % 20 == 0 { 200 } else { 0 };
         now = now.after(Nanos::from_millis(100 + stall));
-        liveness.on_stall(Nanos::from_millis(stall));
+        liveness.on_stall(now, Nanos::from_millis(stall));
         liveness.on_echo(now, Nanos(0), A, Nanos(now.0 - 200_000));
         liveness.maybe_retune(now);
     }

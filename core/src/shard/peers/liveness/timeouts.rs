@@ -79,7 +79,7 @@ impl Liveness {
         if is_due {
             self.close_interval(now);
         }
-        // p97 ignores a single freeze, but not a starved host.
+        // p97 ignores a rare stall, but not a starved host.
         let stall = self.stalls.quantile(970);
         let mut sets = BTreeMap::new();
         let mut paces: BTreeMap<NodeId, Pace> = BTreeMap::new();
