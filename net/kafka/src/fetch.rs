@@ -207,6 +207,9 @@ impl Entry {
     }
 
     fn into_data(self) -> PartitionData {
+        // Consumers take their lag from a successful reply, so a partition whose end is unknown must retry.
+        let lacks_ends = self.is_readable() && self.offsets.is_none();
+        let error = (self.error).or(lacks_ends.then_some(Code::NotLeaderOrFollower));
         let offset = |offset: Option<u64>| offset.map_or(-1, u64::cast_signed);
         let aborted = self.aborted.into_iter().map(|(first_offset, producer)| {
             AbortedTransaction::default()
@@ -225,7 +228,7 @@ impl Entry {
         if let Replica::Other(node) = self.replica {
             data.preferred_read_replica = broker_id(node);
         }
-        data.with_error_code(self.error.map_or(0, |it| it.code()))
+        data.with_error_code(error.map_or(0, |it| it.code()))
             .with_high_watermark(offset(self.offsets.map(|it| it.end)))
             .with_last_stable_offset(offset(self.offsets.map(|it| it.stable_end)))
             .with_log_start_offset(offset(self.offsets.and_then(|it| it.first)))
@@ -520,5 +523,30 @@ impl Response<'_> {
             self.left_out.get_or_insert(it.group);
         }
         self.is_final = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_that_waits_for_the_archive_has_its_end_or_a_retriable_error() {
+        let cold = || Entry {
+            next: 477,
+            is_cold: true,
+            ..Entry::default()
+        };
+        let code = Code::try_from_code(cold().into_data().error_code);
+        assert!(code.is_some_and(|it| it.is_retriable()), "{code:?}");
+
+        let mut described = cold();
+        described.set_offsets(Offsets {
+            first: None,
+            stable_end: 500,
+            end: 500,
+        });
+        let data = described.into_data();
+        assert_eq!((data.error_code, data.high_watermark), (0, 500));
     }
 }
