@@ -28,6 +28,9 @@ fn logs_are_created_altered_and_deleted_and_outlive_the_catalog_quorum() {
         ["first", "a", "b"]
     );
 
+    let deletes = |flags| (fleet.run(&format!("log alter b {flags} --dry-run"))).contains("delete");
+    assert!(deletes("--retain-for off"), "the size limit stays");
+    assert!(!deletes("--retain-for off --retain-size off"));
     fleet.run("log alter b --retain-for 1s");
     assert_eq!(
         fleet.json("log describe b")["retention"],

@@ -305,8 +305,10 @@ impl Planner<'_> {
                 None => retention.push((limits, vec![*group])),
             }
         }
-        if !retention.is_empty() {
+        if retention.iter().any(|it| it.0 != Retention::default()) {
             self.step("change the retention limits, and delete the records beyond them");
+        } else if !retention.is_empty() {
+            self.step("remove the retention limits");
         }
         let Some(count) = options.replicas else {
             return Ok(Edit::AlterLogs {
