@@ -85,6 +85,10 @@ fn peers_refuse_a_voter_with_an_emptied_stale_or_copied_directory() {
     cluster.stop_node(THIRD).unwrap_err();
     let error = cluster.start_node(THIRD).unwrap_err();
     assert!(error.to_string().contains("member replace"), "{error}");
+    // The error also says how to start again if the peer's directory is the wrong one.
+    let file = ringwood_net::config::EXCLUDED_FILE;
+    assert!(error.to_string().contains(&format!("'{file}'")), "{error}");
+    assert!(home.join(file).exists());
     std::fs::remove_dir_all(&home).unwrap();
     std::fs::rename(&aside, &home).unwrap();
 

@@ -169,7 +169,9 @@ impl Peers<'_> {
         Some(format!(
             "{peer} knows {me} with an earlier data directory (wrong_incarnation), so this one lacks its \
              votes and records; put that directory back, or create a new one with 'ringwood init --join' \
-             and run 'ringwood member replace {me} {me}'; if a majority is lost, see 'ringwood recover --help'"
+             and run 'ringwood member replace {me} {me}'; if a majority is lost, see 'ringwood recover --help'; \
+             if instead {peer} is left over from a discarded cluster or an earlier restore, stop it and delete \
+             the file 'excluded' here"
         ))
     }
 
