@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringwood_net::client::{Client, ClientBuilder};
 use ringwood_net::security::Tls;
@@ -170,8 +170,19 @@ impl Fleet {
         self.running.remove(name).unwrap();
     }
 
+    /// After `STOP`, it waits for all threads: they keep serving until the signalled one is scheduled.
     pub(crate) fn signal(&self, name: &str, signal: Signal) {
-        kill_process(pid_of(&self.running[name].0), signal).unwrap();
+        let (node, started) = (&self.running[name].0, Instant::now());
+        kill_process(pid_of(node), signal).unwrap();
+        let is_awake = |thread: std::fs::DirEntry| {
+            let status = std::fs::read_to_string(thread.path().join("status")).unwrap_or_default();
+            status.contains("\nState:\tR") || status.contains("\nState:\tS")
+        };
+        let threads = || std::fs::read_dir(format!("/proc/{}/task", node.id())).unwrap();
+        while signal == Signal::STOP && threads().flatten().any(is_awake) {
+            assert!(started.elapsed() < HANG_TIMEOUT, "{name} does not stop");
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     pub(crate) fn destroy(&mut self, name: &str) {
@@ -243,7 +254,7 @@ impl Fleet {
 
     #[track_caller]
     pub(crate) fn await_health(&self) {
-        let started = std::time::Instant::now();
+        let started = Instant::now();
         while !self.succeeds("status") {
             if started.elapsed() > HANG_TIMEOUT {
                 self.run("status");
