@@ -46,8 +46,6 @@ pub mod report;
 mod rounding;
 mod runs;
 pub mod schedule;
-#[cfg(test)]
-mod skip;
 #[doc(hidden)]
 pub mod stamp;
 pub mod sweep;

@@ -160,7 +160,7 @@ impl Writer {
 pub(crate) fn unless_skipped<T>(measured: Result<T, FloorError>) -> Option<T> {
     match measured {
         Err(error @ FloorError::Disk(DiskError::Volatile { .. } | DiskError::NotDirect { .. })) => {
-            crate::skip::skip(format!("needs a disk with direct I/O: {error}"));
+            ringwood_testing::skip(format!("needs a disk with direct I/O: {error}"));
             None
         }
         other => Some(other.unwrap_or_else(|error| panic!("{error}"))),

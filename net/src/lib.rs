@@ -70,8 +70,6 @@ mod pipe;
 pub mod ring;
 pub mod security;
 mod shards;
-#[cfg(test)]
-mod skip;
 #[doc(hidden)]
 pub mod text;
 mod threading;

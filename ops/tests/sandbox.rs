@@ -1,8 +1,6 @@
 //! Nodes in a sandbox that forbids io_uring, as container runtimes do. Seccomp filters also inject and
 //! observe other system calls here.
 
-#[path = "../../net/tests/it/skip.rs"]
-mod skip;
 use std::process::{Command, Output};
 use std::time::Duration;
 
@@ -10,12 +8,11 @@ use ringwood_core::id::GroupId;
 use ringwood_core::shard::SegmentWriteId;
 use ringwood_net::disk::{Access, Directory, SegmentWrite};
 use ringwood_net::ring::{AlignedBuffer, IoBackend, Ring, RingError, RingOptions};
+use ringwood_testing::skip;
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
     SeccompRule,
 };
-
-use crate::skip::skip;
 
 /// System call numbers. Those of io_uring are the same on every architecture.
 const IO_URING_SETUP: i64 = 425;

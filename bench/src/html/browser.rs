@@ -44,7 +44,7 @@ fn a_browser_draws_every_plot_and_fetches_nothing() {
         version.is_ok_and(|version| version.status.success())
     };
     let Some(name) = NAMES.into_iter().find(starts) else {
-        crate::skip::skip(format!("needs one of {NAMES:?}"));
+        ringwood_testing::skip(format!("needs one of {NAMES:?}"));
         return;
     };
     let server = TcpListener::bind("127.0.0.1:0").unwrap();

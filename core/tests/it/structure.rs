@@ -27,7 +27,7 @@ const NET: &[&str] = &[
     "security",
     "notices pipe text threading",
     "ring",
-    "clock skip",
+    "clock",
 ];
 const KAFKA: &[&str] = &[
     "threads",
@@ -66,7 +66,7 @@ const BENCH: &[&str] = &[
     "floor_report in_flight",
     "breakdown comparison floor gossip hiccups relay tally witness",
     "intervals writer",
-    "environment histogram offer payload reading rounding schedule skip wait",
+    "environment histogram offer payload reading rounding schedule wait",
 ];
 const OPS: &[&str] = &[
     "main",

@@ -4,10 +4,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use ringwood_core::id::GroupId;
 use ringwood_core::shard::SegmentWriteId;
+use ringwood_testing::skip;
 
 use super::*;
 use crate::ring::{IoBackend, Outcome, Ring, RingOptions, Token, WriteMode};
-use crate::skip::skip;
 
 const FILE_SIZE: u64 = 2 << 20;
 

@@ -107,7 +107,7 @@ impl Drop for Counted {
 fn the_probe_explains_unused_optimisations() {
     let ring = ring();
     if let Some(cause) = ring.probe().fallback_cause() {
-        return crate::skip::skip(format!("needs io_uring: {cause}"));
+        return ringwood_testing::skip(format!("needs io_uring: {cause}"));
     }
     let text = ring.probe().to_string();
     assert_eq!(ring.probe().levers().count(), Lever::ALL.len(), "{text}");

@@ -18,9 +18,8 @@ use ringwood_core::log::pins::Pins;
 use ringwood_core::shard::directory_tag;
 use ringwood_net::config::Identity;
 use ringwood_net::{Cluster, ClusterOptions, Layout, Node, VoterAddress, init};
-
-use crate::support::{eventually, tempdir, wait_for};
-use crate::wire::{Answer, Wire};
+use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::{eventually, tempdir, wait_for};
 
 fn hello() -> Hello {
     Hello {

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use ringwood_core::frame::code::{FetchOutcome, Outcome, ReadMode, RefusedReason};
 use ringwood_net::{Layout, VoterAddress, init};
+use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::{HANG_TIMEOUT, free_addresses, tempdir, wait_for};
 use rustix::process::{Pid, Resource, Rlimit};
 
-use crate::processes::{Processes, free_addresses, init_cluster};
-use crate::support::{TIMEOUT, tempdir, wait_for};
-use crate::wire::{Answer, Wire};
+use crate::processes::{Processes, init_cluster};
 
 const OLD: u32 = 1;
 const NEW: u32 = 2;
@@ -102,7 +102,7 @@ fn descriptor_exhaustion_neither_stops_a_node_nor_counts_as_damage() {
     assert!(other.is_silent_for(Duration::from_millis(300)));
     assert_eq!(segment_size(dir.path(), NEW), 0);
     set_limit(&nodes, before);
-    other.set_timeout(TIMEOUT);
+    other.set_timeout(HANG_TIMEOUT);
     let Answer::Fetch(reply, found) = other.receive() else {
         panic!("expected a fetch reply");
     };

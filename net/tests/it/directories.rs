@@ -6,9 +6,8 @@ use std::process::Command;
 
 use ringwood_net::config::Identity;
 use ringwood_net::{Cluster, ClusterOptions, Layout, VoterAddress};
-
-use crate::support::{eventually, tempdir};
-use crate::wire::Wire;
+use ringwood_testing::wire::Wire;
+use ringwood_testing::{eventually, tempdir};
 
 /// The position of the node whose directory is replaced.
 const THIRD: usize = 2;

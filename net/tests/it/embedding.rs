@@ -43,7 +43,7 @@ mod tests {
         if std::env::var_os(CHILD).is_some() {
             return super::main().unwrap();
         }
-        let dir = crate::support::tempdir();
+        let dir = ringwood_testing::tempdir();
         let mut command = Command::new(std::env::current_exe().unwrap());
         let name = "embedding::tests::the_second_run_prints_what_the_page_shows";
         command.args(["--exact", name, "--nocapture"]);

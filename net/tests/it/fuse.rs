@@ -13,13 +13,13 @@ use ringwood_core::frame::code::{FetchOutcome, ReadMode};
 use ringwood_net::client::Client;
 use ringwood_net::config::Identity;
 use ringwood_net::{Node, NodeFailure};
+use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::{HANG_TIMEOUT, eventually, tempdir, wait_for};
 
 use crate::faults::{Effect, Failure, IgnoredSyncs, Kept, Request};
 use crate::fuse_disk::FuseDisk;
 use crate::load::Load;
 use crate::processes::{Processes, init_cluster};
-use crate::support::{TIMEOUT, eventually, tempdir, wait_for};
-use crate::wire::{Answer, Wire};
 
 mod kills;
 
@@ -211,7 +211,10 @@ impl Nodes {
                 return;
             }
             let elapsed = started.elapsed();
-            assert!(elapsed < TIMEOUT, "{end} expected: {group:?}, {alarms:?}");
+            assert!(
+                elapsed < HANG_TIMEOUT,
+                "{end} expected: {group:?}, {alarms:?}"
+            );
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -476,7 +479,7 @@ fn append_until(nodes: &Nodes, next: &mut u64, mut is_enough: impl FnMut(u64) ->
     let started = Instant::now();
     while !is_enough(*next) {
         assert!(
-            started.elapsed() < TIMEOUT,
+            started.elapsed() < HANG_TIMEOUT,
             "timed out after {next} records"
         );
         let Some((leader, _)) = nodes.leader() else {

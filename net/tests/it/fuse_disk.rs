@@ -21,9 +21,9 @@ use fuser::{
     RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
     ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
+use ringwood_testing::file_system::unmount;
 
 use crate::faults::{Faults, Opened};
-use crate::file_system::unmount;
 
 /// Maximum number of concurrent requests. It exceeds a node's writes in flight, so lookups still
 /// work while those stall.
@@ -66,7 +66,7 @@ impl FuseDisk {
                 session: Some(session),
             }),
             Err(cause) => {
-                crate::skip::skip(format!("needs FUSE: {cause}"));
+                ringwood_testing::skip(format!("needs FUSE: {cause}"));
                 None
             }
         }

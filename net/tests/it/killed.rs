@@ -5,10 +5,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::cycles::cycle_count;
+use ringwood_testing::{setting, tempdir};
+
 use crate::load::Load;
 use crate::processes::{Processes, init_cluster, random_below};
-use crate::support::tempdir;
 
 /// Default number of kill cycles. `KILL_CYCLES` overrides it.
 const CYCLE_COUNT: usize = 10;
@@ -50,7 +50,7 @@ fn nothing_acknowledged_is_lost_to_kill_9() {
     let home = tempdir();
     let (mut processes, load) = loaded_nodes(home.path());
     let mut draw = random_below();
-    let cycle_count = cycle_count("KILL_CYCLES", CYCLE_COUNT);
+    let cycle_count = setting("KILL_CYCLES", CYCLE_COUNT);
     let mut kill_count = 0;
     for cycle in 0..cycle_count {
         load.wait_for_progress();

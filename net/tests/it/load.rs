@@ -8,11 +8,10 @@ use std::time::{Duration, Instant};
 
 use ringwood_core::frame::code::ReadMode;
 use ringwood_net::client::{Client, Outcome, Pending};
+use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::{HANG_TIMEOUT, eventually};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
-
-use crate::support::{TIMEOUT, eventually};
-use crate::wire::{Answer, Wire};
 
 const PRODUCER_COUNT: usize = 3;
 /// Appends in flight per producer, when the load is not paced.
@@ -234,7 +233,10 @@ fn read_all(endpoint: &str, end: u64) -> (Vec<u8>, Vec<Vec<u8>>) {
         };
         // On a lagging replica, the offset is briefly past the end.
         if reply.outcome != 1 || found.records.is_empty() {
-            assert!(started.elapsed() < TIMEOUT, "{endpoint} lags: {reply:?}");
+            assert!(
+                started.elapsed() < HANG_TIMEOUT,
+                "{endpoint} lags: {reply:?}"
+            );
             std::thread::sleep(Duration::from_millis(20));
             continue;
         }

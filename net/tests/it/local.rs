@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use ringwood_net::client::{Client, ConnectError, ReadMode};
 use ringwood_net::{Cluster, ClusterOptions};
+use ringwood_testing::{HANG_TIMEOUT, tempdir};
 use tokio::time::{sleep, timeout};
-
-use crate::support::{TIMEOUT, tempdir};
 
 /// One for each shard.
 const LOGS: [&str; 2] = ["a", "b"];
@@ -22,7 +21,9 @@ fn start(dir: &std::path::Path) -> Cluster {
 
 async fn connect(cluster: &Cluster) -> Client {
     let builder = Client::builder().endpoints(cluster.endpoints());
-    let builder = builder.append_timeout(TIMEOUT).request_timeout(TIMEOUT);
+    let builder = builder
+        .append_timeout(HANG_TIMEOUT)
+        .request_timeout(HANG_TIMEOUT);
     builder.connect().await.unwrap()
 }
 
@@ -44,7 +45,7 @@ async fn await_counts(cluster: &Cluster, is_right: impl Fn(usize, usize) -> bool
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(TIMEOUT, wait).await.unwrap();
+    timeout(HANG_TIMEOUT, wait).await.unwrap();
 }
 
 fn record(number: u64) -> Vec<u8> {

@@ -5,10 +5,9 @@ use std::time::{Duration, Instant};
 use ringwood_net::client::admin::{Check, LogOptions};
 use ringwood_net::client::{AppendError, CatalogError, FetchError, NotCommittedReason};
 use ringwood_net::{Client, Cluster, ClusterOptions, Log, Record};
+use ringwood_testing::{HANG_TIMEOUT, tempdir};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
-
-use crate::support::{TIMEOUT, tempdir};
 
 fn start() -> (Cluster, TempDir) {
     let dir = tempdir();
@@ -110,7 +109,7 @@ async fn reads_of_a_compacted_log_return_the_latest_record_of_each_key() {
     }
     let started = Instant::now();
     while offsets(&log, ..).await.unwrap() != [1, 2, 4] {
-        assert!(started.elapsed() < TIMEOUT, "the log is not compacted");
+        assert!(started.elapsed() < HANG_TIMEOUT, "the log is not compacted");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(offsets(&log, 0..4).await, Ok(vec![1, 2]));

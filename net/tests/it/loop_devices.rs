@@ -4,10 +4,9 @@ use std::time::{Duration, Instant};
 
 use ringwood_core::frame::code::{NotCommittedReason, Outcome, ReadMode};
 use ringwood_net::{Cluster, ClusterOptions};
-
-use crate::file_system::file_systems;
-use crate::support::{TIMEOUT, eventually, tempdir, wait_for};
-use crate::wire::{Answer, Wire};
+use ringwood_testing::file_system::file_systems;
+use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::{HANG_TIMEOUT, eventually, tempdir, wait_for};
 
 const GROUP: u32 = 1;
 fn options(node_count: usize) -> ClusterOptions {
@@ -125,7 +124,10 @@ fn a_full_file_system_refuses_only_appends_until_space_is_freed() {
             }
             other => panic!("record {sequence} ended as {other:?}"),
         }
-        assert!(started.elapsed() < 2 * TIMEOUT, "the journal never fills");
+        assert!(
+            started.elapsed() < 2 * HANG_TIMEOUT,
+            "the journal never fills"
+        );
     }
     println!("full after {sequence} records of 900 kB");
     // Reads still work, and the node raises an alarm.

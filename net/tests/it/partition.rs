@@ -4,7 +4,7 @@
 #[allow(dead_code, reason = "its `main` is not called")]
 mod example;
 
-use crate::support::tempdir;
+use ringwood_testing::tempdir;
 
 #[tokio::test]
 async fn the_partition_example_survives_the_loss_of_its_leader() {

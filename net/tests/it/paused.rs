@@ -8,11 +8,11 @@ use ringwood_core::frame::client::Append;
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::log::block::write_record;
 use ringwood_net::{Layout, VoterAddress, init};
+use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::{eventually, free_addresses, tempdir, wait_for};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-use crate::processes::{Processes, free_addresses};
-use crate::support::{eventually, tempdir, wait_for};
-use crate::wire::{Answer, Wire};
+use crate::processes::Processes;
 
 /// Longer than the timeout for receiving one frame.
 const PAUSE: Duration = Duration::from_secs(12);

@@ -8,13 +8,11 @@ use ringwood_core::id::GroupId;
 use ringwood_core::shard::SegmentWriteId;
 use ringwood_net::disk::{Access, Directory, SegmentWrite};
 use ringwood_net::ring::AlignedBuffer;
+use ringwood_testing::file_system::file_systems;
+use ringwood_testing::{setting, skip, tempdir};
 
-use crate::cycles::cycle_count;
-use crate::file_system::file_systems;
 use crate::load::Load;
 use crate::processes::{Processes, init_cluster, random_below};
-use crate::skip::skip;
-use crate::support::tempdir;
 
 /// Default number of power-cut cycles. `POWER_CYCLES` overrides it.
 const CYCLE_COUNT: usize = 5;
@@ -32,7 +30,7 @@ fn nothing_acknowledged_is_lost_to_power_cuts() {
     let mut processes = Processes::start(dirs);
     let load = Load::start(endpoints);
     let mut draw = random_below();
-    let cycle_count = cycle_count("POWER_CYCLES", CYCLE_COUNT);
+    let cycle_count = setting("POWER_CYCLES", CYCLE_COUNT);
     let mut cut_count = 0;
     for cycle in 0..cycle_count {
         load.wait_for_progress();

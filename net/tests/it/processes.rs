@@ -2,17 +2,14 @@
 //! Their stderr is captured, and printed if the test fails.
 
 use std::fs::File;
-use std::net::SocketAddr;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 use ringwood_net::{Layout, Node, VoterAddress, init};
-
-use crate::support::wait_for;
+use ringwood_testing::{free_addresses, wait_for};
 
 /// The environment variable that gives a child process its node directory.
 const SERVE: &str = "RINGWOOD_TEST_SERVE";
@@ -120,21 +117,6 @@ impl Drop for Processes {
             let _ = child.wait();
         }
     }
-}
-
-/// Addresses on a loopback host unique to this process, so that nobody takes a port while its node
-/// restarts.
-pub(crate) fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    static PORT: AtomicU16 = AtomicU16::new(19_500);
-    let [_, high, middle, low] = std::process::id().to_be_bytes();
-    let next = |_| {
-        (
-            [127, high + 1, middle, low],
-            PORT.fetch_add(1, Ordering::Relaxed),
-        )
-            .into()
-    };
-    (0..count).map(next).collect()
 }
 
 /// Initialises `dirs` as the nodes of one cluster, and returns their addresses.

@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 use ringwood_core::frame::code::ReadMode;
 use ringwood_net::client::{Client, Outcome, Status};
 use ringwood_net::{Cluster, ClusterOptions};
-
-use crate::support::{TIMEOUT, eventually, tempdir};
+use ringwood_testing::{HANG_TIMEOUT, eventually, tempdir};
 
 const RECORD_SIZE: usize = 200_000;
 const RECORD_COUNT: u64 = 60;
@@ -59,7 +58,7 @@ async fn scrub(client: &Client, node: &str) -> Status {
         if is_over && status.damage_found == status.damage_healed {
             return status;
         }
-        assert!(started.elapsed() < TIMEOUT, "{status:?}");
+        assert!(started.elapsed() < HANG_TIMEOUT, "{status:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -10,10 +10,8 @@ use std::time::{Duration, Instant};
 use ringwood_core::frame::code::ReadMode;
 use ringwood_net::client::{Client, Outcome};
 use ringwood_net::{Layout, Node, VoterAddress, init};
-
-use crate::processes::free_addresses;
-use crate::support::{TIMEOUT, tempdir};
-use crate::wire::{Answer, Wire};
+use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::{HANG_TIMEOUT, free_addresses, tempdir};
 
 const RECORD_SIZE: usize = 1_000_000;
 /// Enough records to exceed the leader's replication window.
@@ -146,7 +144,7 @@ async fn catch_up_over(link: &Arc<Link>) {
     while at < RECORD_COUNT {
         let forwarded_size = link.forwarded_size();
         assert!(
-            started.elapsed() < TIMEOUT,
+            started.elapsed() < HANG_TIMEOUT,
             "only {at} records arrived, after {forwarded_size} bytes"
         );
         wire.fetch(1, at, ReadMode::AnyReplica);

@@ -2,9 +2,8 @@
 
 use ringwood_core::frame::code::{Outcome, ReadMode};
 use ringwood_net::{Cluster, ClusterOptions};
-
-use crate::support::{tempdir, wait_for};
-use crate::wire::{Answer, Wire};
+use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::{tempdir, wait_for};
 
 const GROUP: u32 = 1;
 

@@ -2,10 +2,9 @@
 
 use ringwood_net::client::{Client, FetchError, Outcome};
 use ringwood_net::{Cluster, ClusterOptions};
+use ringwood_testing::{HANG_TIMEOUT, tempdir};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-
-use crate::support::{TIMEOUT, tempdir};
 
 /// One reply per log adds up to three times the limit on bytes queued for a client.
 const LOG_COUNT: usize = 24;
@@ -45,7 +44,7 @@ async fn one_client_tails_many_logs_with_large_backlogs() {
             }
         });
     }
-    let all = timeout(TIMEOUT, readers.join_all()).await;
+    let all = timeout(HANG_TIMEOUT, readers.join_all()).await;
     all.expect("every tail reaches the end");
     drop(cluster);
 }

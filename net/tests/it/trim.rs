@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 
 use ringwood_net::client::{Client, FetchError, Outcome, ReadMode};
 use ringwood_net::{Cluster, ClusterOptions};
-
-use crate::support::{TIMEOUT, tempdir};
+use ringwood_testing::{HANG_TIMEOUT, tempdir};
 
 /// Enough to fill a little more than two 64 MiB segments.
 const RECORD_COUNT: u64 = 140;
@@ -39,7 +38,7 @@ async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let started = Instant::now();
     while !condition().await {
         assert!(
-            started.elapsed() < TIMEOUT,
+            started.elapsed() < HANG_TIMEOUT,
             "timed out waiting until {what}"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -66,7 +65,7 @@ async fn a_node_that_was_down_catches_up_with_a_trimmed_log() {
     let mut cluster = Cluster::start(dir.path(), options).unwrap();
     let endpoints = cluster.endpoints();
     let client = Client::builder().endpoints(endpoints.clone());
-    let client = client.append_timeout(TIMEOUT);
+    let client = client.append_timeout(HANG_TIMEOUT);
     let client = client.connect().await.unwrap();
     append(&client, 0, 5).await;
     let (stopped, address) = (2, endpoints[2].clone());

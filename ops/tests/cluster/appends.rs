@@ -5,15 +5,16 @@ use std::time::Duration;
 use ringwood_net::client::{
     AppendError, Batch, Client, FetchError, Message, NotCommittedReason, Outcome, Resolution,
 };
+use ringwood_testing::{
+    HANG_TIMEOUT, Nodes, Served, command, current, feed, json, pid_of, stderr, succeed, tempdir,
+};
 use rustix::process::{Signal, kill_process};
 
 use crate::compat::released;
-use crate::nodes::{CURRENT, Nodes, command, succeed};
-use crate::{HANG_TIMEOUT, Served, feed, json, pid_of, stderr, tempdir};
 
 #[track_caller]
 fn assert_refused(nodes: &Nodes, args: &str, stdin: &str, cause: &str) {
-    let output = feed(&mut nodes.client(CURRENT, args), stdin.as_bytes());
+    let output = feed(&mut nodes.client(current(), args), stdin.as_bytes());
     assert!(
         output.status.code() == Some(5) && stderr(&output).contains(cause),
         "{}: {}",
@@ -36,9 +37,9 @@ async fn connect(nodes: &Nodes, append_timeout: Duration) -> Client {
 #[test]
 fn conditions_and_attributes_hold_across_a_restart() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a,timed,copy --shards 2");
-    let served = nodes.serve_all(CURRENT, "");
-    let run = |args: &str, stdin: &str| nodes.run(CURRENT, args, stdin);
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a,timed,copy --shards 2");
+    let served = nodes.serve_all(current(), "");
+    let run = |args: &str, stdin: &str| nodes.run(current(), args, stdin);
     assert_eq!(run("log fence a", ""), "a has no fencing token\n");
     let sequenced = "append a --fence 34 --producer 7 --epoch 1 --sequence 0";
     assert!(run(sequenced, "x\ny\n").contains("first 0, last 1"));
@@ -54,7 +55,7 @@ fn conditions_and_attributes_hold_across_a_restart() {
     }
     run("append timed --count 5000 --size 1000", "");
     drop(served);
-    let _served = nodes.serve_all(CURRENT, "");
+    let _served = nodes.serve_all(current(), "");
 
     for args in ["append a", "append a --fence 34", "log fence a 34"] {
         assert_refused(&nodes, args, "z\n", "fenced with token 35");
@@ -143,8 +144,8 @@ fn conditions_and_attributes_hold_across_a_restart() {
 #[tokio::test]
 async fn ten_thousand_producers_are_remembered_after_a_failover_and_a_restart() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a --shards 1");
-    let mut served = nodes.serve_all(CURRENT, "");
+    let nodes = Nodes::init(current(), home.path(), 3, "--logs a --shards 1");
+    let mut served = nodes.serve_all(current(), "");
     let client = connect(&nodes, HANG_TIMEOUT).await;
     // This waits for the upgrade that follows the first election.
     client.fence("a", 0).await.unwrap();
@@ -170,13 +171,13 @@ async fn ten_thousand_producers_are_remembered_after_a_failover_and_a_restart() 
     };
     let offsets = round().await;
     // Fill a segment, so that the producers are restored from the next segment's state snapshot.
-    nodes.run(CURRENT, "append a --count 140 --size 512KiB", "");
+    nodes.run(current(), "append a --count 140 --size 512KiB", "");
     client.transfer_leadership("a", "n1").await.unwrap();
     drop(served.remove(0));
     assert!(round().await == offsets);
     served.into_iter().for_each(Served::end);
-    succeed(command(CURRENT, "verify").arg(&nodes.dirs[1]), "");
-    let _served = nodes.serve_all(CURRENT, "");
+    succeed(command(current(), "verify").arg(&nodes.dirs[1]), "");
+    let _served = nodes.serve_all(current(), "");
     assert!(round().await == offsets);
     assert_eq!(client.end_offset("a").await, Ok(20_154));
     assert_eq!(client.next_sequence("a", 0, 0).await, Ok(16));
@@ -197,8 +198,8 @@ async fn ten_thousand_producers_are_remembered_after_a_failover_and_a_restart() 
 #[tokio::test]
 async fn receipts_resolve_and_one_fetch_waits_on_many_logs() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a,b,c --shards 1");
-    let mut served = nodes.serve_all(CURRENT, "");
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a,b,c --shards 1");
+    let mut served = nodes.serve_all(current(), "");
     let client = connect(&nodes, HANG_TIMEOUT).await;
     let mut set = client.fetch_set(1 << 20);
     ["a", "b", "c", "none"]
@@ -251,7 +252,7 @@ async fn receipts_resolve_and_one_fetch_waits_on_many_logs() {
         kill_process(pid, signal).unwrap();
         let expected = if signal == Signal::KILL {
             drop(served);
-            served = nodes.serve_all(CURRENT, "");
+            served = nodes.serve_all(current(), "");
             Resolution::NotCommitted
         } else {
             client.tail("a", 0).next_messages().await.unwrap();
@@ -263,7 +264,7 @@ async fn receipts_resolve_and_one_fetch_waits_on_many_logs() {
         assert_eq!(client.resolve("a", receipt).await, Ok(expected));
         assert_eq!(
             json(&feed(
-                &mut nodes.client(CURRENT, &format!("log resolve a {receipt} -o json")),
+                &mut nodes.client(current(), &format!("log resolve a {receipt} -o json")),
                 b""
             ))["count"],
             count

@@ -9,11 +9,8 @@ pub(crate) mod stores;
 
 use std::process::Command;
 
+use ringwood_testing::{Fleet, eventually, feed, setting, stderr, unused_address};
 use serde_json::Value;
-
-use crate::fleet::Fleet;
-use crate::nodes::{eventually, unused_address};
-use crate::{feed, setting, stderr};
 
 #[track_caller]
 fn assert_fails(command: &mut Command, code: i32, cause: &str) {

@@ -6,12 +6,13 @@ use std::path::Path;
 use std::process::Stdio;
 
 use ringwood_net::ring::{Ring, RingOptions};
+use ringwood_testing::file_system::file_systems;
+use ringwood_testing::{
+    Dev, await_death, eventually, feed, json, next_line, pid_of, reserve_ports, ringwood, skip,
+    skip_journal_fill, stderr, tempdir,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-
-use crate::file_system::file_systems;
-use crate::nodes::{eventually, reserve_ports, skip_journal_fill};
-use crate::{Dev, await_death, feed, json, next_line, pid_of, ringwood, stderr, tempdir};
 
 /// Runs `bench` for one second with these further arguments, and returns its report.
 fn measure(dev: &Dev, args: &[&str]) -> Value {
@@ -122,7 +123,7 @@ fn bench_failover_measures_a_stalled_disk() {
 #[test]
 fn bench_levers_compares_clusters_with_and_without_an_optimisation() {
     if let Err(error) = Ring::new(&RingOptions::default()) {
-        return crate::skip(format!("needs io_uring: {error}"));
+        return skip(format!("needs io_uring: {error}"));
     }
     let base = tempdir();
     let mut bench = ringwood("");
@@ -156,7 +157,7 @@ fn bench_levers_compares_clusters_with_and_without_an_optimisation() {
 #[test]
 fn serve_without_disables_the_named_optimisations() {
     if let Err(error) = Ring::new(&RingOptions::default()) {
-        return crate::skip(format!("needs io_uring: {error}"));
+        return skip(format!("needs io_uring: {error}"));
     }
     let dir = tempdir();
     let home = dir.path().join("node-1");

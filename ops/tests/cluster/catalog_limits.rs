@@ -9,13 +9,11 @@ use ringwood_core::lease::{CLAIM_COUNT_MAX, Command};
 use ringwood_core::limits::LOG_NAME_SIZE_MAX;
 use ringwood_net::client::Client;
 use ringwood_net::client::admin::{Change, LogOptions};
+use ringwood_testing::{Fleet, command, eventually, feed, pid_of, succeed, unused_address};
 use rustix::process::{Resource, Rlimit, prlimit};
 use tokio::runtime::Runtime;
 
 use crate::compat::release;
-use crate::fleet::Fleet;
-use crate::nodes::{command, eventually, succeed, unused_address};
-use crate::{feed, pid_of};
 
 fn stop(fleet: &mut Fleet, name: &str) {
     fleet.running.remove(name).unwrap().end();

@@ -1,8 +1,13 @@
 //! `append`, `read`, `tail` and the client library in everyday situations.
 
-use ringwood_net::client::{Client, NotCommittedReason, Outcome};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::path::Path;
+use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
 
-use super::*;
+use ringwood_net::client::{Client, NotCommittedReason, Outcome};
+use ringwood_testing::{Dev, Served, json, next_line, pid_of, ringwood, stderr, tempdir};
+use rustix::process::{Signal, kill_process};
 
 fn spawn(dev: &Dev, args: &[&str]) -> Child {
     ringwood(&dev.endpoints)

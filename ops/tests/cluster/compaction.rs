@@ -6,12 +6,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ringwood_net::client::{FetchError, Message, ReadMode};
+use ringwood_testing::http::scrape;
+use ringwood_testing::{Fleet, HANG_TIMEOUT, eventually, start, unused_address};
 use serde_json::{Value, json};
 
-use crate::HANG_TIMEOUT;
-use crate::fleet::Fleet;
 use crate::full_disk::Mounted;
-use crate::nodes::{eventually, start, unused_address};
 
 const EAGER: &str = "--compact --max-compaction-lag 1ms";
 
@@ -271,7 +270,7 @@ fn a_run_that_does_not_fit_takes_no_space_and_starts_once_it_fits() {
     let Mounted { fleet, disks } = &mut cluster;
     let log = fleet.dir("server.log");
     let http = unused_address();
-    let metric = |name: &str| crate::web::scrape(&http)[&format!("compaction_{name}")];
+    let metric = |name: &str| scrape(&http)[&format!("compaction_{name}")];
     let mut serve = fleet.command(&format!("serve n1 --spin never --http {http}"));
     let served = start(serve.stderr(File::create(&log).unwrap()));
     fleet.running.insert("n1".into(), served);

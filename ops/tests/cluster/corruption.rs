@@ -5,11 +5,10 @@ use std::fs;
 use std::path::Path;
 
 use ringwood_core::limits::SEGMENT_WRITE_SIZE;
+use ringwood_testing::{Dev, eventually, setting, stderr, tempdir};
 use rustix::process::Signal;
 
-use crate::nodes::eventually;
 use crate::offline::{await_checkpoint, document, dump, flip, number};
-use crate::{Dev, setting, stderr, tempdir};
 
 /// About 1 KiB each: enough for two segment writes, and few enough to stay in the journal too.
 const LINE_COUNT: usize = 6_000;

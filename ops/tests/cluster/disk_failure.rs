@@ -3,11 +3,12 @@
 use std::io::read_to_string;
 use std::process::Stdio;
 
+use ringwood_testing::file_system::file_systems;
+use ringwood_testing::{
+    Nodes, Served, command, current, eventually, feed, skip, skip_journal_fill, start, succeed,
+    tempdir,
+};
 use rustix::fs::{Mode, OFlags, open};
-
-use crate::file_system::file_systems;
-use crate::nodes::{CURRENT, Nodes, command, eventually, skip_journal_fill, start, succeed};
-use crate::{Served, feed, skip, tempdir};
 
 #[test]
 fn a_disk_failure_stops_the_node_with_code_1_and_names_the_file() {
@@ -15,20 +16,20 @@ fn a_disk_failure_stops_the_node_with_code_1_and_names_the_file() {
     let Some(file_systems) = file_systems(dir.path(), 1) else {
         return;
     };
-    let nodes = Nodes::init(CURRENT, &dir.path().join("node-1"), 1, "--logs a");
+    let nodes = Nodes::init(current(), &dir.path().join("node-1"), 1, "--logs a");
     skip_journal_fill(&nodes.dirs[0]);
     let mut node = start(
-        command(CURRENT, "serve")
+        command(current(), "serve")
             .arg(&nodes.dirs[0])
             .stderr(Stdio::piped()),
     );
-    nodes.run(CURRENT, "append a --timeout 60s", "before\n");
+    nodes.run(current(), "append a --timeout 60s", "before\n");
 
     if let Err(cause) = file_systems[0].cut_power() {
         return skip(format!("needs to shut down a file system: {cause}"));
     }
     let after = feed(
-        &mut nodes.client(CURRENT, "append a --timeout 2s"),
+        &mut nodes.client(current(), "append a --timeout 2s"),
         b"after\n",
     );
     assert!(
@@ -51,7 +52,7 @@ fn a_disk_failure_stops_the_node_with_code_1_and_names_the_file() {
 fn sigterm_interrupts_a_start_that_hangs() {
     let dir = tempdir();
     succeed(command("mkfifo", "node.toml").current_dir(&dir), "");
-    let node = Served(command(CURRENT, "serve").arg(dir.path()).spawn().unwrap());
+    let node = Served(command(current(), "serve").arg(dir.path()).spawn().unwrap());
     // This succeeds once the node has the pipe open. Keeping it open blocks the node's read.
     let mut writer = None;
     eventually("the node opens node.toml", || {

@@ -5,11 +5,9 @@
 use std::fs;
 use std::path::Path;
 
+use ringwood_testing::{Dev, command, feed, ringwood, skip_journal_fill, stderr, succeed, tempdir};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
-
-use crate::nodes::{command, succeed};
-use crate::{Dev, feed, ringwood, stderr, tempdir};
 
 /// Large enough that 2,000 records cause a segment write, whose checkpoint marks them as committed.
 const SIZE: [&str; 2] = ["--size", "4KiB"];
@@ -161,7 +159,7 @@ fn a_diverged_replica_stops_and_the_others_continue() {
     assert_eq!(made.status.code(), Some(0), "{}", stderr(&made));
     unpin(home, "node-1", "node-3");
     unpin(home, "node-2", "node-3");
-    crate::nodes::skip_journal_fill(&new);
+    skip_journal_fill(&new);
     let dev = Dev::start(home, &[]);
     let status = dev.await_status(0);
     assert_ne!(state(&status, 2), "diverged");

@@ -1,12 +1,9 @@
 //! A log keeps working while a majority of its disks have space. Commands that free space work even
 //! when all disks are full.
 
+use ringwood_testing::file_system::{FileSystem, file_systems_of_size};
+use ringwood_testing::{Fleet, eventually, feed, stderr};
 use rustix::process::Signal;
-
-use crate::file_system::{FileSystem, file_systems_of_size};
-use crate::fleet::Fleet;
-use crate::nodes::eventually;
-use crate::{feed, stderr};
 
 /// A cluster in which some nodes have small file systems of their own.
 pub(crate) struct Mounted {

@@ -8,10 +8,13 @@ use std::{fs, thread};
 use ringwood_net::Node;
 use ringwood_net::client::Client;
 use ringwood_net::gossip::MemberState;
+use ringwood_testing::{
+    HANG_TIMEOUT, Nodes, Served, command, current, eventually, feed, json, next_line, stderr,
+    tempdir, unused_address,
+};
 use serde_json::Value;
 
-use crate::nodes::{CURRENT, Nodes, command, eventually, unused_address};
-use crate::{HANG_TIMEOUT, Served, compat, feed, json, next_line, stderr, tempdir};
+use crate::compat;
 
 fn states(view: &Value) -> String {
     let members = view["members"].as_array().unwrap().iter();
@@ -24,7 +27,10 @@ fn states(view: &Value) -> String {
 #[track_caller]
 fn await_json(nodes: &Nodes, verb: &str, condition: impl Fn(&Value) -> bool) {
     eventually(&format!("'{verb}' meets the condition"), || {
-        let output = feed(&mut nodes.client(CURRENT, &format!("{verb} -o json")), b"");
+        let output = feed(
+            &mut nodes.client(current(), &format!("{verb} -o json")),
+            b"",
+        );
         !output.stdout.is_empty() && condition(&json(&output))
     });
 }
@@ -37,7 +43,7 @@ fn await_states(nodes: &Nodes, expected: &str) {
 #[track_caller]
 fn await_healthy_with(nodes: &Nodes, text: &str) {
     eventually(&format!("a healthy status says: {text}"), || {
-        let status = feed(&mut nodes.client(CURRENT, "status"), b"");
+        let status = feed(&mut nodes.client(current(), "status"), b"");
         status.status.success() && crate::status::unwrapped(&status).contains(text)
     });
 }
@@ -68,9 +74,9 @@ fn forward_tcp(target: String) -> String {
 #[test]
 fn a_crash_a_restart_and_a_stop_are_reported_to_the_cli_and_to_an_embedder() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a");
+    let nodes = Nodes::init(current(), home.path(), 3, "--logs a");
     let embedded = Node::builder(&nodes.dirs[0]).start().unwrap();
-    let [_second, third] = [1, 2].map(|at| nodes.serve(CURRENT, at, "--rack r7"));
+    let [_second, third] = [1, 2].map(|at| nodes.serve(current(), at, "--rack r7"));
     await_json(&nodes, "gossip members", |view| {
         let n3 = &view["members"][2];
         n3["name"] == "n3"
@@ -78,7 +84,7 @@ fn a_crash_a_restart_and_a_stop_are_reported_to_the_cli_and_to_an_embedder() {
             && n3["address"] == nodes.addresses[2]
             && n3["phi"].is_f64()
     });
-    let mut watch = nodes.client(CURRENT, "gossip members --watch -o json");
+    let mut watch = nodes.client(current(), "gossip members --watch -o json");
     let mut watch = Served(watch.stdout(Stdio::piped()).spawn().unwrap());
     let mut lines = BufReader::new(watch.0.stdout.take().unwrap());
     let mut subscription = embedded.watch_members();
@@ -101,7 +107,7 @@ fn a_crash_a_restart_and_a_stop_are_reported_to_the_cli_and_to_an_embedder() {
     await_json(&nodes, "status", |status| {
         status["nodes"][2]["gossip"]["state"] == "dead"
     });
-    let third = nodes.serve(CURRENT, 2, "");
+    let third = nodes.serve(current(), 2, "");
     await_third(MemberState::Alive);
     third.end();
     await_third(MemberState::Left);
@@ -117,12 +123,12 @@ fn a_crash_a_restart_and_a_stop_are_reported_to_the_cli_and_to_an_embedder() {
 #[test]
 fn status_explains_broken_gossip_and_stays_healthy() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 2, "--logs a");
+    let nodes = Nodes::init(current(), home.path(), 2, "--logs a");
     let key = home.path().join("key");
     let keyed = format!("--gossip-key-file {}", key.display());
     for cause in ["cannot read the gossip key", "64 hexadecimal digits"] {
         let refused = feed(
-            command(CURRENT, &format!("serve {keyed}")).arg(&nodes.dirs[0]),
+            command(current(), &format!("serve {keyed}")).arg(&nodes.dirs[0]),
             b"",
         );
         assert_eq!(refused.status.code(), Some(5));
@@ -132,7 +138,10 @@ fn status_explains_broken_gossip_and_stays_healthy() {
     fs::write(&key, "5a".repeat(32) + "\n").unwrap();
 
     let squatter = UdpSocket::bind(&nodes.addresses[1]).unwrap();
-    let (first, second) = (nodes.serve(CURRENT, 0, &keyed), nodes.serve(CURRENT, 1, ""));
+    let (first, second) = (
+        nodes.serve(current(), 0, &keyed),
+        nodes.serve(current(), 1, ""),
+    );
     await_healthy_with(&nodes, "n2 gossip: cannot bind UDP");
     squatter
         .send_to(b"not gossip", &nodes.addresses[0])
@@ -143,7 +152,7 @@ fn status_explains_broken_gossip_and_stays_healthy() {
         view["unseen"][0] == "n2" && view["packets"]["malformed"] == 1 && view["encrypted"] == true
     });
     second.end();
-    let second = nodes.serve(CURRENT, 1, &keyed);
+    let second = nodes.serve(current(), 1, &keyed);
     await_states(&nodes, "alive alive");
     drop((first, second));
 
@@ -151,18 +160,18 @@ fn status_explains_broken_gossip_and_stays_healthy() {
     let _served = [(0, 1), (1, 0)].map(|(at, other)| {
         let relay = forward_tcp(nodes.addresses[other].clone());
         let args = format!("--voters n{}={relay}", other + 1);
-        nodes.serve(CURRENT, at, &args)
+        nodes.serve(current(), at, &args)
     });
     await_healthy_with(&nodes, "n1 gossip: no UDP reply from n2");
-    nodes.run(CURRENT, "append a", "one\n");
+    nodes.run(current(), "append a", "one\n");
 }
 
 #[test]
 fn peers_and_clients_find_a_node_that_restarts_on_a_new_address() {
     let home = tempdir();
     // With two nodes, every append needs the one that moves.
-    let nodes = Nodes::init(CURRENT, home.path(), 2, "--logs a,b --shards 2");
-    let mut served = nodes.serve_all(CURRENT, "");
+    let nodes = Nodes::init(current(), home.path(), 2, "--logs a,b --shards 2");
+    let mut served = nodes.serve_all(current(), "");
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -176,7 +185,7 @@ fn peers_and_clients_find_a_node_that_restarts_on_a_new_address() {
         nodes.addresses[1].clone(),
     ] {
         served.pop();
-        served.push(nodes.serve(CURRENT, 1, &format!("--listen {address}")));
+        served.push(nodes.serve(current(), 1, &format!("--listen {address}")));
         await_healthy_with(&nodes, &address);
         eventually("n2 leads and answers the connected client", || {
             runtime.block_on(async {
@@ -184,9 +193,9 @@ fn peers_and_clients_find_a_node_that_restarts_on_a_new_address() {
                     && client.end_offset("b").await.is_ok()
             })
         });
-        nodes.run(CURRENT, "append b", "x\n");
+        nodes.run(current(), "append b", "x\n");
     }
-    assert_eq!(nodes.run(CURRENT, "read b", ""), "x\nx\nx\n");
+    assert_eq!(nodes.run(current(), "read b", ""), "x\nx\nx\n");
 }
 
 #[test]
@@ -197,9 +206,9 @@ fn a_released_peer_without_gossip_is_named_and_never_declared_dead() {
     let home = tempdir();
     let nodes = Nodes::init(old, home.path(), 2, "--logs a");
     let _old = nodes.serve(old, 0, "");
-    let refused = feed(&mut nodes.client(CURRENT, "gossip members"), b"");
+    let refused = feed(&mut nodes.client(current(), "gossip members"), b"");
     assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
-    let _new = nodes.serve(CURRENT, 1, "");
+    let _new = nodes.serve(current(), 1, "");
     await_healthy_with(&nodes, "n1 gossip: not supported by its release");
     await_json(&nodes, "gossip members", |view| {
         view["unseen"][0] == "n1" && states(view) == "alive"

@@ -1,11 +1,8 @@
 //! Growing a cluster, and nodes with little disk space.
 
+use ringwood_testing::file_system::file_systems_of_size;
+use ringwood_testing::{Fleet, eventually, start, tempdir};
 use serde_json::{Value, json};
-
-use crate::file_system::file_systems_of_size;
-use crate::fleet::Fleet;
-use crate::nodes::{eventually, start};
-use crate::tempdir;
 
 #[test]
 fn one_node_becomes_three_without_depending_on_the_second() {

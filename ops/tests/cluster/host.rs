@@ -7,18 +7,19 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use ringwood_testing::file_system::unmount;
+use ringwood_testing::{
+    Nodes, Served, command, current, feed, json, pid_of, skip, start, stderr, succeed, tempdir,
+};
 use rustix::process::{Signal, geteuid, kill_process};
 use serde_json::Value;
 
-use crate::file_system::unmount;
-use crate::nodes::{CURRENT, Nodes, command, start, succeed};
 use crate::offline::await_checkpoint;
-use crate::{Served, feed, json, pid_of, tempdir};
 
 #[test]
 fn a_node_stops_cleanly_whatever_the_state_of_its_standard_streams() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
     // A full socket, as when the log collector stops reading.
     let (_reader, mut blocked) = UnixStream::pair().unwrap();
     blocked.set_nonblocking(true).unwrap();
@@ -32,13 +33,13 @@ fn a_node_stops_cleanly_whatever_the_state_of_its_standard_streams() {
             // The test itself may run under nohup.
             let mut serve = command("env", "--default-signal=HUP");
             serve
-                .args([CURRENT, "serve"])
+                .args([current(), "serve"])
                 .arg(&nodes.dirs[0])
                 .stdout(copy())
                 .stderr(copy());
             let mut node = Served(serve.spawn().unwrap());
-            nodes.await_health(CURRENT);
-            nodes.run(CURRENT, "append a", "record\n");
+            nodes.await_health(current());
+            nodes.run(current(), "append a", "record\n");
             kill_process(pid_of(&node.0), signal).unwrap();
             assert_eq!(node.await_exit(), Some(0), "{signal:?}");
         }
@@ -46,7 +47,7 @@ fn a_node_stops_cleanly_whatever_the_state_of_its_standard_streams() {
 
     let node = start(
         Command::new("nohup")
-            .args([CURRENT, "serve"])
+            .args([current(), "serve"])
             .arg(&nodes.dirs[0]),
     );
     kill_process(pid_of(&node.0), Signal::HUP).unwrap();
@@ -62,21 +63,21 @@ fn a_node_stops_cleanly_whatever_the_state_of_its_standard_streams() {
         0,
         "SIGHUP is not ignored"
     );
-    assert_eq!(nodes.run(CURRENT, "read a", ""), "record\n".repeat(6));
+    assert_eq!(nodes.run(current(), "read a", ""), "record\n".repeat(6));
     node.end();
 }
 
 #[test]
 fn offline_tools_run_as_root_keep_the_owner_of_the_files() {
     if !geteuid().is_root() {
-        return crate::skip("needs root");
+        return skip("needs root");
     }
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a");
-    let mut served = nodes.serve_all(CURRENT, "");
+    let nodes = Nodes::init(current(), home.path(), 3, "--logs a");
+    let mut served = nodes.serve_all(current(), "");
     let dir = &nodes.dirs[2];
     let segment = dir.join("log-1/segment-00000000");
-    nodes.run(CURRENT, "append a --count 8000 --size 1000", "");
+    nodes.run(current(), "append a --count 8000 --size 1000", "");
     await_checkpoint(dir, 3_000);
     served.remove(2).end();
     succeed(command("chown", "-R 65534:65533").arg(dir), "");
@@ -84,9 +85,9 @@ fn offline_tools_run_as_root_keep_the_owner_of_the_files() {
     fs::remove_dir_all(dir.join("log-1")).unwrap();
     fs::remove_file(dir.join("lock")).unwrap();
     let repair = format!("verify --repair-from {}", nodes.addresses[..2].join(","));
-    succeed(command(CURRENT, &repair).arg(dir), "");
+    succeed(command(current(), &repair).arg(dir), "");
     fs::remove_file(dir.join("pins")).unwrap();
-    succeed(command(CURRENT, "unpin --node n1").arg(dir), "");
+    succeed(command(current(), "unpin --node n1").arg(dir), "");
     assert!(segment.exists());
     let foreign = "! -uid 65534 -o ! -gid 65533".split(' ');
     assert_eq!(succeed(Command::new("find").arg(dir).args(foreign), ""), "");
@@ -102,7 +103,7 @@ impl Mount {
         fs::create_dir(&path).unwrap();
         let output = feed(command("sh", "-ec").arg(script).current_dir(home), b"");
         if !output.status.success() {
-            crate::skip(format!("needs to mount {name}: {}", crate::stderr(&output)));
+            skip(format!("needs to mount {name}: {}", stderr(&output)));
             return None;
         }
         Some(Self(path))
@@ -136,7 +137,7 @@ fn finding(report: &Value, check: &str) -> Value {
 
 fn assert_doctor_and_serve_warn(dir: &Path, cause: &str) {
     let report = json(&feed(
-        command(CURRENT, "doctor -o json --dir").arg(dir),
+        command(current(), "doctor -o json --dir").arg(dir),
         b"",
     ));
     let disk = finding(&report, "disk");
@@ -144,14 +145,14 @@ fn assert_doctor_and_serve_warn(dir: &Path, cause: &str) {
         .to_string()
         .contains("does not support direct I/O")
     {
-        return crate::skip("needs Linux 6.6, for direct I/O on this file system");
+        return skip("needs Linux 6.6, for direct I/O on this file system");
     }
     assert_eq!(disk["state"], "warn", "{disk}");
     assert!(disk["cause"].to_string().contains(cause), "{disk}");
 
-    let nodes = Nodes::init(CURRENT, dir, 1, "--logs a");
+    let nodes = Nodes::init(current(), dir, 1, "--logs a");
     let mut node = start(
-        command(CURRENT, "serve")
+        command(current(), "serve")
             .arg(&nodes.dirs[0])
             .stderr(Stdio::piped()),
     );
@@ -199,16 +200,16 @@ fn a_journal_that_was_copied_on_xfs_survives_a_full_disk() {
     let Some(xfs) = Mount::image(&tmpfs.0, "xfs") else {
         return;
     };
-    let nodes = Nodes::init(CURRENT, &xfs.0, 1, "--logs a");
+    let nodes = Nodes::init(current(), &xfs.0, 1, "--logs a");
     Served::start(&nodes.dirs[0]).end();
     succeed(
         command("cp", "-a --reflink=always n1 backup").current_dir(&xfs.0),
         "",
     );
-    let mut served = nodes.serve_all(CURRENT, "");
+    let mut served = nodes.serve_all(current(), "");
     let mut filler = File::create(xfs.0.join("filler")).unwrap();
     while filler.write_all(&[1; 64 << 10]).is_ok() {}
-    nodes.run(CURRENT, "append a --count 300 --size 64KiB", "");
+    nodes.run(current(), "append a --count 300 --size 64KiB", "");
     served.remove(0).end();
 }
 
@@ -217,7 +218,7 @@ fn doctor_sees_the_limits_that_serve_gets_and_accepts_a_new_directory() {
     let home = tempdir();
     let limited = |args: &str| {
         let mut limited = command("prlimit", "--nofile=24:300 --memlock=4194304");
-        limited.arg(CURRENT).args(args.split(' '));
+        limited.arg(current()).args(args.split(' '));
         limited
     };
     let report = succeed(
@@ -229,10 +230,10 @@ fn doctor_sees_the_limits_that_serve_gets_and_accepts_a_new_directory() {
     assert!(report["floor_us"].is_number());
     assert_eq!(finding(&report, "nofile")["finding"], "300 descriptors");
 
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
     let mut node = start(limited("serve").arg(&nodes.dirs[0]).stderr(Stdio::piped()));
     let mut pipe = node.0.stderr.take().unwrap();
-    nodes.run(CURRENT, "append a", "record\n");
+    nodes.run(current(), "append a", "record\n");
     node.end();
     let mut errors = String::new();
     pipe.read_to_string(&mut errors).unwrap();

@@ -19,12 +19,11 @@ use ringwood_core::frame::v2::Received;
 use ringwood_core::frame::v2::append::Reason;
 use ringwood_core::frame::writer::FrameWriter;
 use ringwood_core::log::block::write_record;
-
-use crate::nodes::{
-    CURRENT, Nodes, command, eventually, skip_journal_fill, succeed, unused_address,
+use ringwood_testing::wire::Wire;
+use ringwood_testing::{
+    HANG_TIMEOUT, Nodes, Served, command, current, eventually, feed, skip_journal_fill, start,
+    stderr, succeed, tempdir, unused_address,
 };
-use crate::raw_clients::wire::Wire;
-use crate::{HANG_TIMEOUT, Served, feed, stderr, tempdir};
 
 /// A cluster of one node, with the log `a`.
 fn single(home: &Path, name: &str) -> (Served, String) {
@@ -34,8 +33,8 @@ fn single(home: &Path, name: &str) -> (Served, String) {
     };
     let address = &nodes.addresses[0];
     let init = format!("init --cluster {name} --node s1 --voters s1={address} --logs a");
-    succeed(command(CURRENT, &init).arg(&nodes.dirs[0]), "");
-    (nodes.serve_all(CURRENT, "").remove(0), address.clone())
+    succeed(command(current(), &init).arg(&nodes.dirs[0]), "");
+    (nodes.serve_all(current(), "").remove(0), address.clone())
 }
 
 #[track_caller]
@@ -70,13 +69,13 @@ fn exchange<T>(address: &str, bytes: &[u8], pick: impl Fn(Message<'_>) -> Option
 #[test]
 fn endpoints_of_two_clusters_are_resolved_by_majority_or_name_or_refused() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 2, "--logs a");
-    let _served = nodes.serve_all(CURRENT, "");
+    let nodes = Nodes::init(current(), home.path(), 2, "--logs a");
+    let _served = nodes.serve_all(current(), "");
     let (_staging, staging) = single(home.path(), "staging");
     let (_namesake, namesake) = single(home.path(), "c");
     let (n1, n2) = (&nodes.addresses[0], &nodes.addresses[1]);
     let client = |args: &str, endpoints: &[&String]| {
-        let mut client = command(CURRENT, args);
+        let mut client = command(current(), args);
         let endpoints: Vec<&str> = endpoints.iter().map(|it| it.as_str()).collect();
         client.env("RINGWOOD_ENDPOINTS", endpoints.join(","));
         client
@@ -99,7 +98,7 @@ fn endpoints_of_two_clusters_are_resolved_by_majority_or_name_or_refused() {
         "init --node n3 --address {} --join {staging},{n1}",
         unused_address()
     );
-    let tie = feed(command(CURRENT, &join).arg(home.path().join("n3")), b"");
+    let tie = feed(command(current(), &join).arg(home.path().join("n3")), b"");
     assert_refused(&tie, &["different clusters"]);
     let tie = feed(
         &mut client("append a --cluster c", &[&namesake, n1]),
@@ -119,7 +118,7 @@ fn endpoints_of_two_clusters_are_resolved_by_majority_or_name_or_refused() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = silent.local_addr().unwrap().to_string();
     succeed(&mut client("append a", &[&silent, n1]), "5\n");
-    assert_eq!(nodes.run(CURRENT, "read a", ""), "1\n2\n3\n4\n5\n");
+    assert_eq!(nodes.run(current(), "read a", ""), "1\n2\n3\n4\n5\n");
     for other in [&staging, &namesake] {
         assert_eq!(succeed(&mut client("read a", &[other]), ""), "");
     }
@@ -128,9 +127,9 @@ fn endpoints_of_two_clusters_are_resolved_by_majority_or_name_or_refused() {
 #[test]
 fn emptied_nodes_stop_permanently_and_the_survivor_keeps_running() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a --shards 2");
-    let mut served = nodes.serve_all(CURRENT, "");
-    nodes.run(CURRENT, "append a", "kept\n");
+    let nodes = Nodes::init(current(), home.path(), 3, "--logs a --shards 2");
+    let mut served = nodes.serve_all(current(), "");
+    nodes.run(current(), "append a", "kept\n");
     let survivor = served.pop().unwrap();
     drop(served);
     let voters = nodes
@@ -140,7 +139,7 @@ fn emptied_nodes_stop_permanently_and_the_survivor_keeps_running() {
         .map(|(at, number)| format!("n{number}={at}"));
     let voters = voters.collect::<Vec<_>>().join(",");
     let serve = |position: usize| {
-        let mut serve = command(CURRENT, "serve");
+        let mut serve = command(current(), "serve");
         serve.arg(&nodes.dirs[position]);
         serve
     };
@@ -149,7 +148,7 @@ fn emptied_nodes_stop_permanently_and_the_survivor_keeps_running() {
         fs::rename(dir, dir.with_extension("aside")).unwrap();
         let init =
             format!("init --cluster c --node n{number} --voters {voters} --logs a --shards 2");
-        succeed(command(CURRENT, &init).arg(dir), "");
+        succeed(command(current(), &init).arg(dir), "");
         skip_journal_fill(dir);
         Served(serve(position).spawn().unwrap())
     });
@@ -166,15 +165,15 @@ fn emptied_nodes_stop_permanently_and_the_survivor_keeps_running() {
         fs::remove_dir_all(dir).unwrap();
         fs::rename(dir.with_extension("aside"), dir).unwrap();
     }
-    let _served = nodes.serve_all(CURRENT, "");
-    assert_eq!(nodes.run(CURRENT, "read a", ""), "kept\n");
+    let _served = nodes.serve_all(current(), "");
+    assert_eq!(nodes.run(current(), "read a", ""), "kept\n");
 }
 
 #[test]
 fn a_started_backup_raises_an_alarm_only_while_it_runs() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 2, "--logs a");
-    let mut served = nodes.serve_all(CURRENT, "");
+    let nodes = Nodes::init(current(), home.path(), 2, "--logs a");
+    let mut served = nodes.serve_all(current(), "");
     served.remove(0).end();
     let backup = home.path().join("backup");
     let mut copy = Command::new("cp");
@@ -184,25 +183,25 @@ fn a_started_backup_raises_an_alarm_only_while_it_runs() {
             .arg(&backup),
         "",
     );
-    served.push(nodes.serve(CURRENT, 0, ""));
-    nodes.await_health(CURRENT);
+    served.push(nodes.serve(current(), 0, ""));
+    nodes.await_health(current());
     let drill = format!("serve --listen {}", unused_address());
-    let drill = crate::nodes::start(command(CURRENT, &drill).arg(&backup));
+    let drill = start(command(current(), &drill).arg(&backup));
     eventually("n2 refuses the copy", || {
-        let status = feed(&mut nodes.client(CURRENT, "status"), b"");
+        let status = feed(&mut nodes.client(current(), "status"), b"");
         crate::status::unwrapped(&status).contains("this node refuses n1")
     });
     drop(drill);
-    nodes.await_health(CURRENT);
+    nodes.await_health(current());
 }
 
 #[test]
 fn a_forwarded_request_gets_the_reply_of_its_clients_version() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a,b --shards 2");
-    let _served = nodes.serve_all(CURRENT, "");
-    nodes.run(CURRENT, "log fence a 9", "");
-    nodes.run(CURRENT, "log fence b 9", "");
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a,b --shards 2");
+    let _served = nodes.serve_all(current(), "");
+    nodes.run(current(), "log fence a 9", "");
+    nodes.run(current(), "log fence b 9", "");
     let address = &nodes.addresses[0];
     let mut wire = Wire::greet(address);
     let mut record = Vec::new();
@@ -259,9 +258,9 @@ fn a_forwarded_request_gets_the_reply_of_its_clients_version() {
 #[test]
 fn a_late_copy_of_a_refused_trim_deletes_nothing() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
-    let _served = nodes.serve_all(CURRENT, "");
-    nodes.run(CURRENT, "append a", "1\n");
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
+    let _served = nodes.serve_all(current(), "");
+    nodes.run(current(), "append a", "1\n");
     let address = nodes.addresses[0].clone();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let trim = format!(
@@ -283,10 +282,10 @@ fn a_late_copy_of_a_refused_trim_deletes_nothing() {
         sent
     });
     assert_refused(
-        &feed(&mut command(CURRENT, &trim), b""),
+        &feed(&mut command(current(), &trim), b""),
         &["nothing was trimmed"],
     );
-    nodes.run(CURRENT, "append a", "2\n3\n4\n");
+    nodes.run(current(), "append a", "2\n3\n4\n");
     let first_offset =
         exchange(
             &nodes.addresses[0],
@@ -297,5 +296,5 @@ fn a_late_copy_of_a_refused_trim_deletes_nothing() {
             },
         );
     assert_eq!(first_offset, 0);
-    assert_eq!(nodes.run(CURRENT, "read a", ""), "1\n2\n3\n4\n");
+    assert_eq!(nodes.run(current(), "read a", ""), "1\n2\n3\n4\n");
 }

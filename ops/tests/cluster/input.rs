@@ -5,11 +5,9 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use ringwood_testing::{Fleet, feed, pid_of, stderr};
 use rustix::process::{Signal, kill_process};
 use serde_json::json;
-
-use crate::fleet::Fleet;
-use crate::{feed, pid_of, stderr};
 
 /// The stdout and stderr of a command that succeeds.
 #[track_caller]

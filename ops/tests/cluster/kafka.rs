@@ -16,7 +16,6 @@ pub(crate) mod placement;
 mod produce;
 mod programs;
 pub(crate) mod python;
-pub(crate) mod raw;
 mod throttle;
 mod topics;
 mod transactions;
@@ -24,10 +23,8 @@ mod transactions;
 use std::collections::BTreeMap;
 
 use kafka_protocol::messages::{DeleteTopicsRequest, MetadataRequest};
-
-use self::raw::Raw;
-use crate::fleet::Fleet;
-use crate::nodes::{eventually, unused_address};
+use ringwood_testing::kafka::{Raw, record, text};
+use ringwood_testing::{Fleet, eventually, unused_address};
 
 /// A cluster in which every node has a listener.
 struct Brokers {
@@ -173,15 +170,13 @@ fn connections_are_spread_over_one_listener_thread_per_shard() {
     let mut busiest = Vec::new();
     for at in 0..2 {
         // The other thread learns of the new topic, although it knew the name.
-        let delete = DeleteTopicsRequest::default().with_topic_names(vec![raw::text("t")]);
+        let delete = DeleteTopicsRequest::default().with_topic_names(vec![text("t")]);
         connections[1 - at].call(5, &delete);
         connections[1 - at].create("t", 1, 1, &[]);
         let before = wake_ups();
         for offset in 0..300 {
             assert_eq!(
-                connections[at]
-                    .produce("t", 0, raw::record("x"))
-                    .base_offset,
+                connections[at].produce("t", 0, record("x")).base_offset,
                 offset
             );
         }

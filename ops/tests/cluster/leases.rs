@@ -15,11 +15,8 @@ use std::time::{Duration, Instant};
 
 use ringwood_net::client::AppendError;
 use ringwood_net::client::lease::{LeaseError, LeaseRefusal, Owner};
+use ringwood_testing::{Fleet, Served, eventually, next_line, pid_of};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::fleet::Fleet;
-use crate::nodes::eventually;
-use crate::{Served, next_line, pid_of};
 
 #[test]
 fn a_lease_excludes_others_across_failovers_until_it_expires() {

@@ -7,11 +7,10 @@ use ringwood_net::client::admin::{Check, LogOptions};
 use ringwood_net::client::{
     CatalogError, Client, FetchError, NotCommittedReason, Outcome, ReplicaState,
 };
+use ringwood_testing::{Fleet, HANG_TIMEOUT, command, eventually, feed, succeed};
 use serde_json::json;
 
-use crate::fleet::Fleet;
-use crate::nodes::eventually;
-use crate::{HANG_TIMEOUT, compat};
+use crate::compat;
 
 #[test]
 fn logs_are_created_altered_and_deleted_and_outlive_the_catalog_quorum() {
@@ -160,21 +159,15 @@ fn a_released_cluster_gains_its_catalog_after_a_rolling_upgrade() {
     load.finish(&fleet);
 
     let released = |args: &str| {
-        crate::nodes::command(
+        command(
             old,
             &format!("{args} --endpoints {}", fleet.addresses["n2"]),
         )
     };
-    crate::nodes::succeed(&mut released("append b"), "x\n");
-    assert_eq!(crate::nodes::succeed(&mut released("read b"), ""), "x\n");
-    assert_eq!(
-        crate::nodes::succeed(&mut released("read a"), ""),
-        fleet.run("read a")
-    );
+    succeed(&mut released("append b"), "x\n");
+    assert_eq!(succeed(&mut released("read b"), ""), "x\n");
+    assert_eq!(succeed(&mut released("read a"), ""), fleet.run("read a"));
     fleet.kill("n2");
-    let refused = crate::feed(
-        crate::nodes::command(old, "serve").arg(fleet.dir("n2")),
-        b"",
-    );
+    let refused = feed(command(old, "serve").arg(fleet.dir("n2")), b"");
     assert_eq!(refused.status.code(), Some(5), "{refused:?}");
 }

@@ -4,12 +4,9 @@ use std::io::BufReader;
 use std::process::Stdio;
 use std::time::Duration;
 
+use ringwood_testing::{Fleet, Served, eventually, next_line, setting, unused_address};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use crate::fleet::Fleet;
-use crate::nodes::{eventually, unused_address};
-use crate::{Served, next_line, setting};
 
 #[test]
 fn a_move_obeys_the_rate_limit_until_it_is_lifted() {

@@ -7,13 +7,15 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 
-use crate::nodes::{CURRENT, Nodes, command, eventually, start, succeed, unused_address};
-use crate::{Served, feed, json, stderr, tempdir};
+use ringwood_testing::{
+    Nodes, Served, command, current, eventually, feed, json, skip, start, stderr, succeed, tempdir,
+    unused_address,
+};
 
 #[track_caller]
 fn await_reason(nodes: &Nodes, reason: &str) {
     eventually(&format!("status says: {reason}"), || {
-        let status = feed(&mut nodes.client(CURRENT, "status"), b"");
+        let status = feed(&mut nodes.client(current(), "status"), b"");
         !status.status.success() && crate::status::unwrapped(&status).contains(reason)
     });
 }
@@ -73,40 +75,40 @@ impl Forwarder {
 #[test]
 fn swapped_addresses_are_refused_and_named_and_heal_without_a_restart() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a");
+    let nodes = Nodes::init(current(), home.path(), 3, "--logs a");
     let [to_n2, to_n3] = [2, 1].map(|wrong| Forwarder::to(&nodes.addresses[wrong]));
     let stale = format!("--dial n2={},n3={}", to_n2.address, to_n3.address);
     let _served = [
-        nodes.serve(CURRENT, 0, &stale),
-        nodes.serve(CURRENT, 1, ""),
-        nodes.serve(CURRENT, 2, ""),
+        nodes.serve(current(), 0, &stale),
+        nodes.serve(current(), 1, ""),
+        nodes.serve(current(), 2, ""),
     ];
     await_reason(&nodes, "the address of n2 leads to n3");
     await_reason(&nodes, "the address of n3 leads to n2");
-    nodes.run(CURRENT, "append a", "one\n");
+    nodes.run(current(), "append a", "one\n");
     // Next, the address leads to something that accepts all three lanes and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     to_n2.route.lock().unwrap().to = silent.local_addr().unwrap().to_string();
     let _lanes: Vec<_> = silent.incoming().take(3).collect();
     to_n2.route.lock().unwrap().to = nodes.addresses[1].clone();
     to_n3.route.lock().unwrap().to = nodes.addresses[2].clone();
-    nodes.await_health(CURRENT);
-    assert_eq!(nodes.run(CURRENT, "read a", ""), "one\n");
+    nodes.await_health(current());
+    assert_eq!(nodes.run(current(), "read a", ""), "one\n");
 }
 
 #[test]
 fn a_node_with_other_logs_or_shards_is_refused_until_it_is_initialised_again() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a,b");
-    let _majority = [0, 1].map(|position| nodes.serve(CURRENT, position, ""));
+    let nodes = Nodes::init(current(), home.path(), 3, "--logs a,b");
+    let _majority = [0, 1].map(|position| nodes.serve(current(), position, ""));
     let [n1, n2, n3] = &nodes.addresses[..] else {
         unreachable!()
     };
     let third = |args: &str| {
         fs::remove_dir_all(&nodes.dirs[2]).unwrap();
         let init = format!("init --cluster c --node n3 --voters n1={n1},n2={n2},n3={n3} {args}");
-        succeed(command(CURRENT, &init).arg(&nodes.dirs[2]), "");
-        nodes.serve(CURRENT, 2, "")
+        succeed(command(current(), &init).arg(&nodes.dirs[2]), "");
+        nodes.serve(current(), 2, "")
     };
     for (args, reason) in [
         ("--logs b,a", "log lists differ"),
@@ -119,7 +121,7 @@ fn a_node_with_other_logs_or_shards_is_refused_until_it_is_initialised_again() {
         );
         for verb in ["append a", "log trim a --before 0"] {
             let refused = feed(
-                &mut nodes.client(CURRENT, &format!("{verb} --endpoints {n3}")),
+                &mut nodes.client(current(), &format!("{verb} --endpoints {n3}")),
                 b"lost\n",
             );
             assert!(
@@ -128,24 +130,24 @@ fn a_node_with_other_logs_or_shards_is_refused_until_it_is_initialised_again() {
                 stderr(&refused)
             );
         }
-        nodes.run(CURRENT, "append a", "kept\n");
+        nodes.run(current(), "append a", "kept\n");
         wrong.end();
     }
     let _right = third("--logs a,b");
-    nodes.await_health(CURRENT);
-    assert_eq!(nodes.run(CURRENT, "read a", ""), "kept\nkept\n");
-    assert_eq!(nodes.run(CURRENT, "read b", ""), "");
+    nodes.await_health(current());
+    assert_eq!(nodes.run(current(), "read a", ""), "kept\nkept\n");
+    assert_eq!(nodes.run(current(), "read b", ""), "");
 }
 
 #[test]
 fn status_names_a_node_that_peers_cannot_reach_or_that_does_not_advance() {
     let home = tempdir();
-    let mut nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a");
+    let mut nodes = Nodes::init(current(), home.path(), 3, "--logs a");
     let advertised = Forwarder::to(&nodes.addresses[0]);
     // Without --dial, gossip would find a way round the forwarder.
     let args = format!("--voters n3={0} --dial n3={0}", advertised.address);
-    let _majority = [0, 1].map(|position| nodes.serve(CURRENT, position, &args));
-    nodes.run(CURRENT, "append a", "one\n");
+    let _majority = [0, 1].map(|position| nodes.serve(current(), position, &args));
+    nodes.run(current(), "append a", "one\n");
     await_reason(
         &nodes,
         &format!("n3 is unreachable: {} leads to n1", advertised.address),
@@ -154,7 +156,7 @@ fn status_names_a_node_that_peers_cannot_reach_or_that_does_not_advance() {
     advertised.route.lock().unwrap().to = unused_address();
     nodes.addresses[2] = unused_address();
     let _third = nodes.serve(
-        CURRENT,
+        current(),
         2,
         &format!("{args} --listen {}", nodes.addresses[2]),
     );
@@ -163,20 +165,20 @@ fn status_names_a_node_that_peers_cannot_reach_or_that_does_not_advance() {
         "n3 is up, but has no working connection from n1, n2",
     );
 
-    nodes.run(CURRENT, "append a", &"x".repeat(500_000));
+    nodes.run(current(), "append a", &"x".repeat(500_000));
     *advertised.route.lock().unwrap() = Route {
         to: nodes.addresses[2].clone(),
         drops_large: true,
     };
     await_reason(&nodes, "behind in a, and is not advancing");
     advertised.route.lock().unwrap().drops_large = false;
-    nodes.await_health(CURRENT);
+    nodes.await_health(current());
 }
 
 #[test]
 fn a_client_finds_a_node_that_starts_late_behind_a_forwarded_port() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 2, "--logs a");
+    let nodes = Nodes::init(current(), home.path(), 2, "--logs a");
     let [n1, n2] = &nodes.addresses[..] else {
         unreachable!()
     };
@@ -185,7 +187,7 @@ fn a_client_finds_a_node_that_starts_late_behind_a_forwarded_port() {
         unused_address(),
         unused_address()
     );
-    let _first = nodes.serve(CURRENT, 0, &format!("{args} --listen {n1}"));
+    let _first = nodes.serve(current(), 0, &format!("{args} --listen {n1}"));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -193,7 +195,7 @@ fn a_client_finds_a_node_that_starts_late_behind_a_forwarded_port() {
     let builder = ringwood_net::client::Client::builder().endpoints(&nodes.addresses);
     let client = runtime.block_on(builder.connect()).unwrap();
     assert!(runtime.block_on(client.status())[1].result.is_err());
-    let _second = nodes.serve(CURRENT, 1, &format!("{args} --listen {n2}"));
+    let _second = nodes.serve(current(), 1, &format!("{args} --listen {n2}"));
     eventually("n2 leads and answers the client", || {
         runtime.block_on(async {
             client.transfer_leadership("a", "n2").await.is_ok()
@@ -209,10 +211,10 @@ fn a_peer_is_found_once_its_name_resolves_even_among_dead_addresses() {
         .status()
         .is_ok_and(|status| status.success())
     {
-        return crate::skip("needs a mount namespace, for a private /etc/hosts");
+        return skip("needs a mount namespace, for a private /etc/hosts");
     }
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 2, "--logs a");
+    let nodes = Nodes::init(current(), home.path(), 2, "--logs a");
     let (ip, port) = nodes.addresses[1].split_once(':').unwrap();
     fs::write(home.path().join("hosts"), "").unwrap();
     fs::write(home.path().join("nss"), "hosts: files\n").unwrap();
@@ -225,32 +227,32 @@ fn a_peer_is_found_once_its_name_resolves_even_among_dead_addresses() {
         "-c",
         script,
         "sh",
-        CURRENT,
+        current(),
         "serve",
         "n1",
         "--dial",
         &format!("n2=peer.test:{port}"),
     ]);
     let _first = start(serve.current_dir(home.path()).env("RESOLV_MULTI", "on"));
-    let second = nodes.serve(CURRENT, 1, "");
+    let second = nodes.serve(current(), 1, "");
     await_reason(&nodes, "n2 is up, but has no working connection from n1");
     fs::write(
         home.path().join("hosts"),
         format!("::1 peer.test\n127.0.0.9 peer.test\n{ip} peer.test\n"),
     )
     .unwrap();
-    nodes.run(CURRENT, "append a", "one\n");
+    nodes.run(current(), "append a", "one\n");
     second.end();
-    let _second = nodes.serve(CURRENT, 1, "");
-    nodes.run(CURRENT, "append a", "two\n");
-    assert_eq!(nodes.run(CURRENT, "read a", ""), "one\ntwo\n");
+    let _second = nodes.serve(current(), 1, "");
+    nodes.run(current(), "append a", "two\n");
+    assert_eq!(nodes.run(current(), "read a", ""), "one\ntwo\n");
 }
 
 #[test]
 fn init_takes_a_mount_point_and_a_typo_in_node_toml_is_kept_and_located() {
     let home = tempdir();
     fs::create_dir_all(home.path().join("n1/lost+found")).unwrap();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a,b");
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a,b");
     let path = nodes.dirs[0].join("node.toml");
     let valid = fs::read_to_string(&path).unwrap();
     let quoted = format!("\"{}\"", nodes.addresses[0]);
@@ -262,7 +264,7 @@ fn init_takes_a_mount_point_and_a_typo_in_node_toml_is_kept_and_located() {
     ] {
         let edited = valid.replace(right, typo);
         fs::write(&path, &edited).unwrap();
-        let refused = feed(command(CURRENT, "serve").arg(&nodes.dirs[0]), b"");
+        let refused = feed(command(current(), "serve").arg(&nodes.dirs[0]), b"");
         let line = 1 + valid.lines().position(|line| line.contains(right)).unwrap();
         assert_eq!(refused.status.code(), Some(5));
         assert!(
@@ -275,22 +277,22 @@ fn init_takes_a_mount_point_and_a_typo_in_node_toml_is_kept_and_located() {
     // A typo that keeps the length looks like disk corruption: the node starts from the copy.
     let edited = valid.replace("address =", "adderss =");
     fs::write(&path, &edited).unwrap();
-    let _served = nodes.serve_all(CURRENT, "--retain-for b=168h");
+    let _served = nodes.serve_all(current(), "--retain-for b=168h");
     assert_eq!(
         fs::read_to_string(path.with_extension("toml.rejected")).unwrap(),
         edited
     );
-    let status = json(&feed(&mut nodes.client(CURRENT, "status -o json"), b""));
+    let status = json(&feed(&mut nodes.client(current(), "status -o json"), b""));
     assert_eq!(
         status["logs"][1]["retention"],
         serde_json::json!({"bytes": null, "seconds": "604800"})
     );
-    assert!(nodes.run(CURRENT, "status", "").contains("7days"));
+    assert!(nodes.run(current(), "status", "").contains("7days"));
 }
 
 #[test]
 fn dev_avoids_a_temporary_directory_in_memory() {
-    let mut dev = command(CURRENT, "dev --nodes 1 --shards 1 --port 0");
+    let mut dev = command(current(), "dev --nodes 1 --shards 1 --port 0");
     let mut served = Served(
         dev.env("TMPDIR", "/dev/shm")
             .stdout(Stdio::piped())

@@ -5,11 +5,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use ringwood_testing::{Dev, eventually, feed, json, ringwood, setting, stderr, tempdir};
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::nodes::eventually;
-use crate::{Dev, feed, json, ringwood, setting, stderr, tempdir};
 
 /// Of 1 KiB each: enough for three segment writes, and few enough to stay in the journal too.
 const RECORD_COUNT: u64 = 7_000;

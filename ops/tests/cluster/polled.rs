@@ -1,16 +1,22 @@
 //! `serve --poll`.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::path::PathBuf;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ringwood_net::Node;
 use ringwood_net::client::Client;
 use ringwood_net::ring::{IoBackend, Ring, RingOptions, SpinMode};
-
-use super::*;
-use crate::nodes::{CURRENT, Nodes, command, eventually, unused_address};
+use ringwood_testing::{
+    HANG_TIMEOUT, Nodes, Served, command, current, eventually, feed, pid_of, skip, stderr, tempdir,
+    unused_address,
+};
+use rustix::process::{Signal, kill_process};
+use serde_json::Value;
 
 /// Appends, one at a time, while system calls are counted.
 const APPEND_COUNT: usize = 16;
@@ -81,9 +87,9 @@ async fn a_polled_shard_appends_without_system_calls() {
         return;
     }
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
     for (args, is_polled) in [("--spin never", false), ("--spin always --poll", true)] {
-        let served = nodes.serve_all(CURRENT, args);
+        let served = nodes.serve_all(current(), args);
         let client = Client::builder()
             .endpoints(&nodes.addresses)
             .connect()
@@ -184,19 +190,19 @@ fn a_polled_node_shows_its_parts_pins_both_threads_and_sleeps_when_idle() {
         return;
     }
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
-    let mut serve = command(CURRENT, &format!("serve --poll --cpus {first}"));
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
+    let mut serve = command(current(), &format!("serve --poll --cpus {first}"));
     let refused = stderr(&feed(serve.arg(&nodes.dirs[0]), b""));
     assert!(refused.contains("needs 2 different CPUs"), "{refused}");
 
-    let served = nodes.serve_all(CURRENT, &format!("--poll --cpus {second},{first}"));
+    let served = nodes.serve_all(current(), &format!("--poll --cpus {second},{first}"));
     // Large enough for a zero-copy reply.
     let records = format!("{}\n", "x".repeat(50_000)).repeat(4);
-    nodes.run(CURRENT, "append a", &records);
-    assert!(nodes.run(CURRENT, "read a", "") == records);
-    let status = nodes.run(CURRENT, "status", "");
+    nodes.run(current(), "append a", &records);
+    assert!(nodes.run(current(), "read a", "") == records);
+    let status = nodes.run(current(), "status", "");
     assert!(status.contains("polled mode of n1: sqpoll, "), "{status}");
-    let status: Value = serde_json::from_str(&nodes.run(CURRENT, "status -o json", "")).unwrap();
+    let status: Value = serde_json::from_str(&nodes.run(current(), "status -o json", "")).unwrap();
     let node = &status["nodes"][0];
     assert_eq!(node["polled_mode"]["active"][0], "sqpoll");
     assert!(!node["storage"].as_str().unwrap().contains("sqpoll"));
@@ -212,16 +218,16 @@ fn a_polled_node_shows_its_parts_pins_both_threads_and_sleeps_when_idle() {
 #[test]
 fn with_epoll_polled_mode_is_off_and_says_so() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
-    let _served = nodes.serve_all(CURRENT, "--poll --io-backend epoll");
-    nodes.run(CURRENT, "append a", "record\n");
-    let status = nodes.run(CURRENT, "status", "");
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
+    let _served = nodes.serve_all(current(), "--poll --io-backend epoll");
+    nodes.run(current(), "append a", "record\n");
+    let status = nodes.run(current(), "status", "");
     assert!(status.contains("of n1: epoll, as requested\n"), "{status}");
     assert!(
         status.contains("polled mode of n1: off; without "),
         "{status}"
     );
-    let status: Value = serde_json::from_str(&nodes.run(CURRENT, "status -o json", "")).unwrap();
+    let status: Value = serde_json::from_str(&nodes.run(current(), "status -o json", "")).unwrap();
     let inactive = &status["nodes"][0]["polled_mode"]["inactive"];
     assert_eq!(inactive["sqpoll"], "it needs io_uring");
 }

@@ -1,18 +1,13 @@
 //! Version 1 clients on plain sockets: forwarding between shards, and the limits on clients.
 
-#[path = "../../../net/tests/it/wire.rs"]
-#[allow(dead_code, reason = "the tests of ringwood-net use the rest")]
-pub(crate) mod wire;
-
 use ringwood_core::frame::client::{Append, Fetch, StatusRequest};
 use ringwood_core::frame::code::{NotCommittedReason, Outcome};
 use ringwood_core::log::block::write_record;
+use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::{
+    Fleet, HANG_TIMEOUT, Nodes, Served, current, eventually, feed, pid_of, stderr, tempdir,
+};
 use rustix::process::{Resource, Rlimit, prlimit};
-
-use crate::fleet::Fleet;
-use crate::nodes::{CURRENT, Nodes, eventually};
-use crate::{Served, feed, pid_of, stderr, tempdir};
-use wire::{Answer, Wire};
 
 const RECORD_SIZE: usize = 1_000_000;
 
@@ -56,10 +51,10 @@ fn peak_mib(node: &Served) -> u64 {
 #[test]
 fn one_connection_reaches_every_shard_even_with_more_in_flight_than_the_queues_hold() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--shards 3 --logs a,b");
-    let _served = nodes.serve_all(CURRENT, "");
+    let nodes = Nodes::init(current(), home.path(), 1, "--shards 3 --logs a,b");
+    let _served = nodes.serve_all(current(), "");
     let mut wire = Wire::greet(&nodes.addresses[0]);
-    wire.set_timeout(crate::HANG_TIMEOUT);
+    wire.set_timeout(HANG_TIMEOUT);
     let frames: Vec<_> = (1..=40)
         .map(|producer| append_frame(&mut wire, 2, producer))
         .collect();
@@ -94,10 +89,10 @@ fn one_connection_reaches_every_shard_even_with_more_in_flight_than_the_queues_h
 #[test]
 fn stalled_writers_and_readers_stay_within_the_budget_while_others_work() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
-    let served = nodes.serve_all(CURRENT, "--client-memory 32MiB");
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
+    let served = nodes.serve_all(current(), "--client-memory 32MiB");
     let record = format!("{}\n", "x".repeat(RECORD_SIZE));
-    nodes.run(CURRENT, "append a", &record.repeat(3));
+    nodes.run(current(), "append a", &record.repeat(3));
     let before = peak_mib(&served[0]);
     let frame = append_frame(&mut Wire::greet(&nodes.addresses[0]), 1, 7);
     let connect = || Wire::greet(&nodes.addresses[0]);
@@ -107,7 +102,7 @@ fn stalled_writers_and_readers_stay_within_the_budget_while_others_work() {
         for writer in &mut writers {
             scope.spawn(|| writer.send_bytes(&frame[..RECORD_SIZE]));
         }
-        nodes.run(CURRENT, "append a", &record);
+        nodes.run(current(), "append a", &record);
     });
     let mut readers: Vec<Wire> = (0..40).map(|_| connect()).collect();
     for _ in 0..12 {
@@ -116,8 +111,8 @@ fn stalled_writers_and_readers_stay_within_the_budget_while_others_work() {
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
     }
-    nodes.run(CURRENT, "append a", &record);
-    assert!(nodes.run(CURRENT, "read a --timeout 60s", "") == record.repeat(5));
+    nodes.run(current(), "append a", &record);
+    assert!(nodes.run(current(), "read a --timeout 60s", "") == record.repeat(5));
     // Without the budget, either group takes 200 MiB. The margin covers one turn's fetches and
     // the journal's buffers.
     let grown = peak_mib(&served[0]) - before;

@@ -7,11 +7,11 @@ use std::process::{Output, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use ringwood_testing::{
+    Dev, Served, await_death, eventually, feed, json, ringwood, stderr, tempdir,
+};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
-
-use crate::nodes::eventually;
-use crate::{Dev, Served, await_death, feed, json, ringwood, stderr, tempdir};
 
 /// Enough 1 KiB records to exceed a segment of 16 MiB.
 const RECORD_COUNT: &str = "21000";

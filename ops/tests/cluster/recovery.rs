@@ -1,7 +1,6 @@
 //! The documented procedures for recovering from a lost quorum, and for restoring a backup.
 
-use crate::fleet::Fleet;
-use crate::nodes::{command, eventually, succeed};
+use ringwood_testing::{Fleet, command, eventually, succeed};
 
 #[test]
 fn one_survivor_restarts_the_cluster_and_the_old_majority_is_shut_out() {
@@ -74,7 +73,7 @@ fn a_whole_cluster_is_backed_up_and_restored() {
     fleet.feed("append kept", "before\n");
     std::mem::take(&mut fleet.running)
         .into_values()
-        .for_each(crate::Served::end);
+        .for_each(ringwood_testing::Served::end);
     succeed(
         command("tar", "cSf backup.tar n1 n2 n3").current_dir(fleet.dir("")),
         "",

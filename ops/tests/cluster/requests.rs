@@ -8,12 +8,9 @@ use std::thread;
 use std::time::Duration;
 
 use ringwood_net::client::lease::Owner;
+use ringwood_testing::{Fleet, HANG_TIMEOUT, Served, command, current, eventually, unused_address};
 use rustix::process::Signal;
 use tokio::task::JoinSet;
-
-use crate::fleet::Fleet;
-use crate::nodes::{CURRENT, command, eventually, unused_address};
-use crate::{HANG_TIMEOUT, Served};
 
 /// A command whose first catalog write is held back by a proxy in front of `n1`.
 struct Delayed {
@@ -193,12 +190,12 @@ async fn late_requests_have_no_effect(client: &str, other_count: usize) {
 
 #[tokio::test]
 async fn late_requests_are_recognised_as_repeated_or_superseded() {
-    late_requests_have_no_effect(CURRENT, 300).await;
+    late_requests_have_no_effect(current(), 300).await;
 }
 
 #[tokio::test]
 async fn late_requests_are_refused_once_their_results_are_forgotten() {
-    late_requests_have_no_effect(CURRENT, 1_500).await;
+    late_requests_have_no_effect(current(), 1_500).await;
 }
 
 #[tokio::test]

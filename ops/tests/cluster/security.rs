@@ -25,10 +25,7 @@ use ringwood_core::frame::v2::Received;
 use ringwood_core::frame::writer::FrameWriter;
 use ringwood_net::config::Identity;
 use ringwood_net::security::{Session, Tls};
-
-use crate::HANG_TIMEOUT;
-use crate::fleet::Fleet;
-use crate::nodes::{eventually, skip_journal_fill, start};
+use ringwood_testing::{Fleet, HANG_TIMEOUT, eventually, skip_journal_fill, start};
 
 /// Nodes `n1`, `n2`, ... that require TLS. Commands run as `admin`.
 fn secure_fleet(count: usize, init_args: &str, serve_args: &str) -> Fleet {
@@ -60,7 +57,7 @@ pub(crate) fn serve(fleet: &mut Fleet, name: &str, args: &str) {
         .running
         .remove(name)
         .into_iter()
-        .for_each(crate::Served::end);
+        .for_each(ringwood_testing::Served::end);
     skip_journal_fill(&fleet.dir(name));
     let log = File::create(fleet.dir(&format!("{name}.log"))).unwrap();
     let served = start(

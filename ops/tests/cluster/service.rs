@@ -3,41 +3,41 @@
 use std::fs::File;
 use std::os::unix::net::UnixDatagram;
 
+use ringwood_testing::{
+    HANG_TIMEOUT, Nodes, command, current, feed, pid_of, skip_journal_fill, start, stderr, tempdir,
+};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
-
-use crate::nodes::{CURRENT, Nodes, command, skip_journal_fill, start};
-use crate::{HANG_TIMEOUT, feed, pid_of, stderr, tempdir};
 
 #[test]
 fn records_acknowledged_on_epoll_survive_a_kill_and_a_change_of_backend() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a");
+    let nodes = Nodes::init(current(), home.path(), 3, "--logs a");
     // More than a segment write, so that both the journal and a segment are read back.
     let records: String = (0..30_000).map(|n| format!("{n:0100}\n")).collect();
-    let served = nodes.serve_all(CURRENT, "--io-backend epoll");
-    nodes.run(CURRENT, "append a", &records);
-    let status = nodes.run(CURRENT, "status", "");
+    let served = nodes.serve_all(current(), "--io-backend epoll");
+    nodes.run(current(), "append a", &records);
+    let status = nodes.run(current(), "status", "");
     assert!(
         status.contains("I/O backend of n1, n2, n3: epoll, as requested"),
         "{status}"
     );
-    let status: Value = serde_json::from_str(&nodes.run(CURRENT, "status -o json", "")).unwrap();
+    let status: Value = serde_json::from_str(&nodes.run(current(), "status -o json", "")).unwrap();
     assert_eq!(status["nodes"][0]["io_backend"], "epoll");
-    assert!(nodes.run(CURRENT, "read a", "") == records);
+    assert!(nodes.run(current(), "read a", "") == records);
     drop(served);
-    let _served = nodes.serve_all(CURRENT, "");
-    assert!(nodes.run(CURRENT, "read a", "") == records);
+    let _served = nodes.serve_all(current(), "");
+    assert!(nodes.run(current(), "read a", "") == records);
 }
 
 #[test]
 fn the_log_has_timestamps_and_levels_and_can_be_json() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
     skip_journal_fill(&nodes.dirs[0]);
     let log_of = |args: &str| {
         let path = home.path().join("log");
-        let mut serve = command(CURRENT, args);
+        let mut serve = command(current(), args);
         drop(start(
             serve
                 .arg(&nodes.dirs[0])
@@ -61,7 +61,7 @@ fn the_log_has_timestamps_and_levels_and_can_be_json() {
     let shards = events.iter().find(|event| event["message"] == "shards: 1");
     assert_eq!(shards.expect(&lines)["level"], "INFO");
 
-    let mut missing = command(CURRENT, "serve --log-format json");
+    let mut missing = command(current(), "serve --log-format json");
     let failed = feed(missing.arg(home.path().join("typo")), b"");
     let event: Value = serde_json::from_str(&stderr(&failed)).unwrap();
     assert_eq!(event["level"], "ERROR");
@@ -71,7 +71,7 @@ fn the_log_has_timestamps_and_levels_and_can_be_json() {
 #[test]
 fn systemd_is_notified_when_the_node_is_ready_and_when_it_stops() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
     skip_journal_fill(&nodes.dirs[0]);
     // A socket's path is limited to 108 bytes.
     let short = tempfile::tempdir().unwrap();
@@ -83,10 +83,10 @@ fn systemd_is_notified_when_the_node_is_ready_and_when_it_stops() {
         let size = socket.recv(&mut message).unwrap();
         String::from_utf8_lossy(&message[..size]).trim().to_owned()
     };
-    let mut serve = command(CURRENT, "serve");
+    let mut serve = command(current(), "serve");
     let mut node = start(serve.arg(&nodes.dirs[0]).env("NOTIFY_SOCKET", &path));
     assert_eq!(next(), "READY=1");
-    nodes.run(CURRENT, "append a", "one\n");
+    nodes.run(current(), "append a", "one\n");
     kill_process(pid_of(&node.0), Signal::TERM).unwrap();
     assert_eq!(next(), "STOPPING=1");
     assert_eq!(node.await_exit(), Some(0));

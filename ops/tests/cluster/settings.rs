@@ -6,12 +6,13 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Stdio;
 
+use ringwood_testing::{
+    Fleet, Served, command, current, eventually, feed, next_line, pid_of, stderr, succeed, tempdir,
+    unused_address,
+};
 use rustix::process::{Signal, kill_process};
 
-use crate::fleet::Fleet;
-use crate::nodes::{CURRENT, command, eventually, succeed, unused_address};
 use crate::security::{await_log, serve};
-use crate::{Served, feed, next_line, pid_of, stderr, tempdir};
 
 #[test]
 fn a_node_runs_from_a_file_and_a_client_from_a_profile() {
@@ -32,7 +33,7 @@ fn a_node_runs_from_a_file_and_a_client_from_a_profile() {
     );
 
     let client = |args: &str| {
-        let mut command = command(CURRENT, args);
+        let mut command = command(current(), args);
         command.env("XDG_CONFIG_HOME", fleet.dir("config"));
         command
     };
@@ -192,7 +193,7 @@ fn dev_deletes_its_temporary_data_however_it_ends_and_nothing_else() {
         fs::write(base.path().join(name).join("temporary"), "ringwood-tmp-1-0").unwrap();
     }
     let dev = |args: &str| {
-        let mut dev = command(CURRENT, &format!("dev --nodes 1 --shards 1 {args}"));
+        let mut dev = command(current(), &format!("dev --nodes 1 --shards 1 {args}"));
         // The variable must not reach a child process.
         dev.env("TMPDIR", base.path())
             .env("RINGWOOD_SERVE_CONFIG", "missing");

@@ -3,9 +3,7 @@
 use std::fs;
 use std::net::TcpListener;
 
-use crate::fleet::Fleet;
-use crate::nodes::unused_address;
-use crate::{feed, stderr};
+use ringwood_testing::{Fleet, feed, stderr, unused_address};
 
 #[test]
 fn the_check_finds_mistakes_changes_nothing_and_works_beside_the_node() {

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use ringwood_net::client::Client;
+use ringwood_testing::{
+    Dev, Nodes, await_death, command, current, eventually, feed, json, stderr, succeed, tempdir,
+};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
-
-use crate::nodes::{CURRENT, Nodes, command, eventually, succeed};
-use crate::{Dev, await_death, feed, json, stderr, tempdir};
 
 const TEXT: &str = include_str!("../../../LICENSE");
 
@@ -40,7 +40,7 @@ fn sixteen_logs_on_two_shards_survive_the_kill_of_every_node() {
     dev.end(Signal::TERM);
 
     let refused = feed(
-        command(CURRENT, "dev --port 0 --shards 3 --dir").arg(dir.path()),
+        command(current(), "dev --port 0 --shards 3 --dir").arg(dir.path()),
         b"",
     );
     assert_eq!(refused.status.code(), Some(5));
@@ -58,21 +58,21 @@ fn sixteen_logs_on_two_shards_survive_the_kill_of_every_node() {
 #[test]
 fn tools_cover_every_shard_and_a_lost_or_swapped_shard_is_refused() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 2, "--shards 2 --logs a,b");
+    let nodes = Nodes::init(current(), home.path(), 2, "--shards 2 --logs a,b");
     let dir = &nodes.dirs[0];
-    let tool = |args: &str, file: &str| feed(command(CURRENT, args).arg(dir.join(file)), b"");
+    let tool = |args: &str, file: &str| feed(command(current(), args).arg(dir.join(file)), b"");
     assert!(
         tool("verify", "").status.success(),
         "before the first start"
     );
-    let mut served = nodes.serve_all(CURRENT, "--cpus none");
+    let mut served = nodes.serve_all(current(), "--cpus none");
     let records = format!("{}\n", "x".repeat(100_000)).repeat(60);
-    nodes.run(CURRENT, "append b", &records);
+    nodes.run(current(), "append b", &records);
     eventually("shard 1 has a segment", || {
         !json(&tool("inspect -o json", ""))["logs"][1]["checkpoint"].is_null()
     });
     let scrub: Value = nodes
-        .run(CURRENT, "scrub --wait -o json", "")
+        .run(current(), "scrub --wait -o json", "")
         .parse()
         .unwrap();
     assert_eq!(column(&scrub["nodes"], "passes"), [1, 1]);
@@ -85,7 +85,7 @@ fn tools_cover_every_shard_and_a_lost_or_swapped_shard_is_refused() {
     assert_eq!(column(&inspected["logs"], "end_offset"), ["0", "60"]);
     assert_eq!(inspected["logs"][1]["segments"][0]["file"], segment);
     assert!(
-        succeed(command(CURRENT, "dump").arg(dir.join(segment)), "").contains("group 2 log b ")
+        succeed(command(current(), "dump").arg(dir.join(segment)), "").contains("group 2 log b ")
     );
     let mut bytes = fs::read(dir.join(segment)).unwrap();
     bytes[500_000] ^= 1;
@@ -113,16 +113,16 @@ fn tools_cover_every_shard_and_a_lost_or_swapped_shard_is_refused() {
     swap();
     assert_eq!(tool("serve", "").status.code(), Some(5));
     swap();
-    let _restarted = nodes.serve(CURRENT, 0, "");
-    nodes.await_health(CURRENT);
-    assert!(nodes.run(CURRENT, "read b", "") == records);
+    let _restarted = nodes.serve(current(), 0, "");
+    nodes.await_health(current());
+    assert!(nodes.run(current(), "read b", "") == records);
 }
 
 #[test]
 fn shard_threads_are_pinned_and_a_new_client_connects_to_the_owner() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--shards 2 --logs a,b");
-    let served = nodes.serve_all(CURRENT, "");
+    let nodes = Nodes::init(current(), home.path(), 1, "--shards 2 --logs a,b");
+    let served = nodes.serve_all(current(), "");
     let thread_field = |shard: usize, field: &str| {
         let threads = fs::read_dir(format!("/proc/{}/task", served[0].0.id())).unwrap();
         let mut statuses =
@@ -167,8 +167,8 @@ fn shard_threads_are_pinned_and_a_new_client_connects_to_the_owner() {
 #[test]
 fn leaders_spread_around_an_explicit_transfer() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 3, "--logs a,b,c,d,e,f");
-    let _served = nodes.serve_all(CURRENT, "");
+    let nodes = Nodes::init(current(), home.path(), 3, "--logs a,b,c,d,e,f");
+    let _served = nodes.serve_all(current(), "");
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -188,7 +188,7 @@ fn leaders_spread_around_an_explicit_transfer() {
         let is_placed = pin();
         // Longer than the hold-off, so that the balancer has had the chance to undo the transfers.
         std::thread::sleep(std::time::Duration::from_secs(7));
-        let status = json(&feed(&mut nodes.client(CURRENT, "status -o json"), b""));
+        let status = json(&feed(&mut nodes.client(current(), "status -o json"), b""));
         let leaders = column(&status["logs"], "leader");
         is_placed
             && leaders[..4] == ["n2"; 4]
@@ -206,7 +206,7 @@ fn shard_counts_out_of_range_are_usage_errors() {
     ] {
         for count in ["0", "65", "100000", "two"] {
             let output = feed(
-                &mut command(CURRENT, &format!("{verb} --shards {count}")),
+                &mut command(current(), &format!("{verb} --shards {count}")),
                 b"",
             );
             assert_eq!(output.status.code(), Some(2));

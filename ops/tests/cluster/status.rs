@@ -4,13 +4,10 @@ use std::process::Output;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ringwood_testing::http::scrape;
+use ringwood_testing::{Fleet, eventually, feed, skip_journal_fill, start, unused_address};
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::feed;
-use crate::fleet::Fleet;
-use crate::nodes::{eventually, unused_address};
-use crate::web::scrape;
 
 const LONG_NAME: &str = "payments.transactions.settled.eu-west-1-12";
 
@@ -132,13 +129,13 @@ fn a_handover_is_logged_as_information_and_a_crash_as_a_warning() {
     let mut fleet = Fleet::init(3, "--logs a --shards 2");
     let path = fleet.dir("server.log");
     for name in ["n1", "n2", "n3"] {
-        crate::nodes::skip_journal_fill(&fleet.dir(name));
+        skip_journal_fill(&fleet.dir(name));
         let file = std::fs::File::options()
             .create(true)
             .append(true)
             .open(&path);
         let mut command = fleet.command(&format!("serve {name} --spin never --no-balance"));
-        let served = crate::nodes::start(command.stderr(file.unwrap()));
+        let served = start(command.stderr(file.unwrap()));
         fleet.running.insert(name.into(), served);
     }
     fleet.await_health();

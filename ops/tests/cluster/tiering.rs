@@ -4,18 +4,16 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use ringwood_testing::http::scrape;
+use ringwood_testing::{
+    Fleet, Served, command, current, eventually, feed, pid_of, skip, skip_journal_fill, start,
+    stderr, succeed, tempdir, unused_address,
+};
 use rustix::process::{Signal, kill_process};
 
 use crate::backup::stores::{Location, S3};
 use crate::compat::release;
-use crate::fleet::Fleet;
 use crate::full_disk::Mounted;
-use crate::nodes::{
-    CURRENT, command, eventually, skip_journal_fill, start, succeed, unused_address,
-};
-use crate::skip::skip;
-use crate::web::scrape;
-use crate::{Served, feed, pid_of, stderr, tempdir};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const TIERED: &str = "--tier --local-retain-for 0s";
@@ -249,7 +247,7 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
         fleet.binary = old;
         assert_eq!(fleet.run("read a") + &fleet.run("read b"), "9\n6\n3\nb\n");
     }
-    fleet.binary = CURRENT.into();
+    fleet.binary = current().into();
 
     fleet.kill("n1");
     succeed(

@@ -5,13 +5,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ringwood_testing::{
+    Dev, Served, await_death, command, current, eventually, feed, json, pid_of, ringwood, start,
+    stderr, tempdir,
+};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
 use crate::corruption::places;
-use crate::nodes::{CURRENT, command, eventually, start};
 use crate::rebuild::{SECTOR_SIZE, fill};
-use crate::{Dev, Served, await_death, feed, json, pid_of, ringwood, stderr, tempdir};
 
 const LINE_COUNT: usize = 300;
 
@@ -59,7 +61,7 @@ fn killed_without_last(home: &Path, lost_count: usize) -> (Dev, Vec<PathBuf>) {
         kill_process(*pid, Signal::KILL).unwrap();
         await_death(*pid);
     }
-    let serve = |dir| start(command(CURRENT, "serve --no-balance").arg(dir));
+    let serve = |dir| start(command(current(), "serve --no-balance").arg(dir));
     let served: Vec<_> = dirs.iter().map(serve).collect();
     dev.await_status(0);
     for log in LOGS {

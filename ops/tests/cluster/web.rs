@@ -7,17 +7,12 @@ mod prometheus;
 mod read_cache;
 mod secure;
 
-use std::collections::BTreeMap;
-use std::io::{BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use serde_json::Value;
-
-use crate::fleet::Fleet;
-use crate::nodes::{CURRENT, command, eventually, unused_address};
-use crate::{HANG_TIMEOUT, Served, next_line};
+use ringwood_testing::http::scrape;
+use ringwood_testing::{Fleet, Served, command, current, next_line, skip, unused_address};
 
 /// A path below `ops`.
 fn source(path: &str) -> PathBuf {
@@ -31,73 +26,9 @@ fn tool(name: &str) -> Option<PathBuf> {
         .map(|dir| dir.join(name))
         .find(|it| it.is_file());
     if found.is_none() {
-        crate::skip(format!("needs {name}"));
+        skip(format!("needs {name}"));
     }
     found
-}
-
-/// Sends `METHOD PATH` with these header lines, and returns the status and the body.
-fn exchange(
-    mut stream: impl Read + Write,
-    request: &str,
-    headers: &str,
-    body: &str,
-) -> std::io::Result<(u16, String)> {
-    let size = body.len();
-    stream.write_all(
-        format!("{request} HTTP/1.0\r\n{headers}content-length: {size}\r\n\r\n{body}").as_bytes(),
-    )?;
-    let mut reply = String::new();
-    stream.read_to_string(&mut reply)?;
-    let (head, body) = reply
-        .split_once("\r\n\r\n")
-        .ok_or(std::io::ErrorKind::UnexpectedEof)?;
-    Ok((head[9..12].parse().unwrap(), body.to_owned()))
-}
-
-fn connect(address: &str) -> TcpStream {
-    let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
-    stream
-}
-
-fn send(address: &str, request: &str, headers: &str, body: &str) -> (u16, String) {
-    exchange(connect(address), request, headers, body).unwrap()
-}
-
-fn get(address: &str, path: &str) -> (u16, String) {
-    send(
-        address,
-        &format!("GET {path}"),
-        &format!("host: {address}\r\n"),
-        "",
-    )
-}
-
-/// The JSON body of a GET request, or null if the request fails.
-pub(crate) fn get_json(address: &str, path: &str) -> Value {
-    serde_json::from_str(&get(address, path).1).unwrap_or_default()
-}
-
-/// A node's metrics, by name and labels. The names lack the `ringwood_` prefix.
-pub(crate) fn scrape(address: &str) -> BTreeMap<String, f64> {
-    let mut text = String::new();
-    eventually("the node has metrics", || {
-        let (status, body) = get(address, "/metrics");
-        text = body;
-        status == 200
-    });
-    let series = text
-        .lines()
-        .filter(|line| !line.starts_with('#'))
-        .map(|line| {
-            let (name, value) = line.rsplit_once(' ').unwrap();
-            (
-                name.strip_prefix("ringwood_").expect(line).to_owned(),
-                value.parse().unwrap(),
-            )
-        });
-    series.collect()
 }
 
 /// Nodes with HTTP listeners.
@@ -140,7 +71,7 @@ impl Cluster {
 /// Starts `sim --web`, and returns its address.
 fn start_simulator() -> (Served, String) {
     let mut served = Served(
-        command(CURRENT, "sim --web")
+        command(current(), "sim --web")
             .stdout(Stdio::piped())
             .spawn()
             .unwrap(),

@@ -9,16 +9,17 @@ use std::time::Duration;
 use ringwood_core::frame::code::ReadMode;
 use ringwood_core::limits::JOURNAL_FILE_SIZE;
 use ringwood_net::client::Client;
+use ringwood_testing::file_system::{FileSystem, file_systems_of_size};
+use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::{
+    HANG_TIMEOUT, Nodes, Served, command, current, eventually, feed, json, setting,
+    skip_journal_fill, start, succeed, tempdir,
+};
 use rustix::fs::SeekFrom;
 use tempfile::TempDir;
 
-use crate::cycles::cycle_count;
-use crate::file_system::{FileSystem, file_systems_of_size};
-use crate::nodes::{CURRENT, Nodes, command, eventually, skip_journal_fill, start, succeed};
 use crate::offline::{document, dump, number, run};
-use crate::raw_clients::wire::{Answer, Wire};
 use crate::rebuild::fill;
-use crate::{HANG_TIMEOUT, Served, feed, json, tempdir};
 
 /// Cycles between two checks. They write more than the journal holds.
 const ROUND_LENGTH: usize = 6;
@@ -91,8 +92,8 @@ impl Campaign {
             .map(|log| format!("log-{log}"))
             .collect();
         let args = format!("--shards 1 --logs {}", logs.join(","));
-        let nodes = Nodes::init(CURRENT, home.path(), 3, &args);
-        let served = nodes.serve_all(CURRENT, "--spin never");
+        let nodes = Nodes::init(current(), home.path(), 3, &args);
+        let served = nodes.serve_all(current(), "--spin never");
         let mut campaign = Self {
             served: served.into_iter().map(Some).collect(),
             disks,
@@ -102,7 +103,7 @@ impl Campaign {
             home,
         };
         // Three cycles stop one, three and two nodes.
-        for cycle in 0..cycle_count("POWER_CYCLES", 3) {
+        for cycle in 0..setting("POWER_CYCLES", 3) {
             if cycle > 0 && cycle % ROUND_LENGTH == 0 {
                 (0..3).for_each(|node| campaign.check(node));
                 campaign.trim();
@@ -140,7 +141,7 @@ impl Campaign {
     }
 
     fn start(&mut self, node: usize) {
-        self.served[node] = Some(self.nodes.serve(CURRENT, node, "--spin never"));
+        self.served[node] = Some(self.nodes.serve(current(), node, "--spin never"));
     }
 
     fn stop(&mut self, node: usize) -> PathBuf {
@@ -251,7 +252,7 @@ impl Campaign {
         assert!(what.contains(suffix), "{what}");
         self.start(2);
         eventually("a scrub leaves no corruption", || {
-            let mut scrub = self.nodes.client(CURRENT, "scrub --wait");
+            let mut scrub = self.nodes.client(current(), "scrub --wait");
             feed(&mut scrub, b"").status.success()
         });
         self.check(2);
@@ -360,14 +361,14 @@ fn hot_logs_share_journal_files_and_free_their_parts_separately() {
 #[test]
 fn the_next_replacement_file_is_filled_once_the_journal_is_copied() {
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--shards 1 --logs log-0");
+    let nodes = Nodes::init(current(), home.path(), 1, "--shards 1 --logs log-0");
     let path = |name: &str| nodes.dirs[0].join(name);
     // A second name makes the node replace a file, as if a segment had linked it.
     skip_journal_fill(&nodes.dirs[0]);
     for name in ["journal-1", "journal-2"] {
         std::fs::hard_link(path(name), home.path().join(name)).unwrap();
     }
-    let _served = start(command(CURRENT, "serve --spin never").arg(&nodes.dirs[0]));
+    let _served = start(command(current(), "serve --spin never").arg(&nodes.dirs[0]));
     // Blocks that are only allocated count as a hole.
     let written_size = |name| {
         let file = std::fs::File::open(path(name)).unwrap();

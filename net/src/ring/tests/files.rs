@@ -56,7 +56,7 @@ fn many_pieces_are_one_write() {
 #[test]
 fn a_full_device_reports_disk_full() {
     let Ok(full) = std::fs::File::options().write(true).open("/dev/full") else {
-        return crate::skip::skip("needs /dev/full");
+        return ringwood_testing::skip("needs /dev/full");
     };
     let mut ring = ring();
     let file = File::from(OwnedFd::from(full));

@@ -14,7 +14,7 @@ const LARGE: usize = 256 << 10;
 fn polled_with(part: &str) -> Option<Ring> {
     let ring = Ring::polled(&RingOptions::default(), IoBackend::Auto, None).unwrap();
     if let Some(why) = ring.poll_report().unwrap().inactive.get(part) {
-        crate::skip::skip(why.trim_start_matches("it "));
+        ringwood_testing::skip(why.trim_start_matches("it "));
         return None;
     }
     Some(ring)

@@ -3,14 +3,13 @@
 use std::time::Instant;
 
 use ringwood_core::frame::code::{FetchOutcome, ReadMode};
+use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::{HANG_TIMEOUT, setting};
 use rustix::process::Pid;
 
 use super::{FAULTY, FIRST, GROUP, Nodes, append_until, large_record};
-use crate::cycles::cycle_count;
 use crate::faults::{Effect, Failure, Request};
 use crate::processes::random_below;
-use crate::support::TIMEOUT;
-use crate::wire::{Answer, Wire};
 
 /// Default number of kill cycles. `KILL_CYCLES` overrides it.
 const KILL_COUNT: usize = 8;
@@ -53,7 +52,7 @@ impl Nodes {
             let mut next = 0;
             let started = Instant::now();
             while next < end {
-                assert!(started.elapsed() < TIMEOUT, "{endpoint} lacks {next}");
+                assert!(started.elapsed() < HANG_TIMEOUT, "{endpoint} lacks {next}");
                 wire.fetch(GROUP, next, ReadMode::AnyReplica);
                 let Answer::Fetch(reply, found) = wire.receive() else {
                     panic!("expected a fetch reply");
@@ -111,7 +110,7 @@ fn a_node_killed_during_any_disk_request_loses_nothing() {
         (Request::Write, "journal.persist"),
     ];
     let mut draw = random_below();
-    let cycle_count = cycle_count("KILL_CYCLES", KILL_COUNT);
+    let cycle_count = setting("KILL_CYCLES", KILL_COUNT);
     for cycle in 0..cycle_count {
         if (cycle / running.len()).is_multiple_of(2) {
             nodes.move_leader(FAULTY);

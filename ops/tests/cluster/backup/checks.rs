@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use ringwood_core::frame::sum::crc32c;
+use ringwood_testing::{
+    Fleet, command, eventually, feed, json, stderr, succeed, tempdir, unused_address,
+};
 use serde_json::Value;
 
 use super::stores::Location;
-use crate::fleet::Fleet;
-use crate::nodes::{command, eventually, succeed, unused_address};
-use crate::{feed, json, stderr, tempdir};
 
 /// Runs a command that must succeed, and returns its warnings.
 #[track_caller]

@@ -5,10 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use ringwood_net::client::{Client, FetchError};
-
-use crate::fleet::Fleet;
-use crate::nodes::eventually;
-use crate::{HANG_TIMEOUT, stderr};
+use ringwood_testing::{Fleet, HANG_TIMEOUT, eventually, stderr};
 
 #[tokio::test]
 async fn clients_that_wait_through_outages_learn_that_their_cluster_was_replaced() {

@@ -2,10 +2,9 @@
 
 use std::process::Stdio;
 
+use ringwood_testing::{Fleet, Served, eventually, feed, stderr, unused_address};
+
 use super::stores::Location;
-use crate::Served;
-use crate::fleet::Fleet;
-use crate::nodes::{eventually, unused_address};
 
 #[test]
 fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
@@ -64,8 +63,8 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
     fleet.fails(4, restore, "offsets 1 to 1 of large");
     assert_eq!(fleet.json("log describe copy")["restoring"], true);
     eventually("a reader is told why it waits", || {
-        let output = crate::feed(&mut fleet.command("read copy --timeout 300ms"), b"");
-        crate::stderr(&output).contains("being restored")
+        let output = feed(&mut fleet.command("read copy --timeout 300ms"), b"");
+        stderr(&output).contains("being restored")
     });
     assert!(!fleet.succeeds("append copy --count 1 --timeout 300ms"));
     assert_eq!(

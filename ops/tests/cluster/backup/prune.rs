@@ -3,13 +3,11 @@
 use std::process::Stdio;
 use std::time::Instant;
 
+use ringwood_testing::{Fleet, HANG_TIMEOUT, Served, current, pid_of};
 use rustix::process::{Signal, kill_process};
 
 use super::stores::Location;
 use crate::compat::release;
-use crate::fleet::Fleet;
-use crate::nodes::CURRENT;
-use crate::{HANG_TIMEOUT, Served, pid_of};
 
 fn verify_all(fleet: &Fleet) -> usize {
     let ids = fleet.run("backup list b");
@@ -104,7 +102,7 @@ fn pruning_frees_only_what_no_kept_or_running_backup_needs() {
 fn backups_of_the_last_release_stay_until_none_needs_them() {
     let Some(old) = release("0.1.2") else { return };
     let mut fleet = Fleet::start_with(&old, 1, "--logs a");
-    for binary in [&old, &old, CURRENT] {
+    for binary in [&old, &old, current()] {
         fleet.binary = binary.into();
         fleet.feed("append a", "x\n");
         fleet.run("backup create b");

@@ -8,9 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ringwood_testing::{
+    Fleet, command, current, eventually, skip_journal_fill, start, succeed, tempdir,
+};
+
 use super::assert_fails;
-use crate::fleet::Fleet;
-use crate::nodes::{CURRENT, command, eventually, skip_journal_fill, start, succeed};
 
 const CREDENTIALS: &str = r#"{"AccessKeyId":"lent","SecretAccessKey":"s","Token":"t","Expiration":"2999-01-01T00:00:00Z"}"#;
 
@@ -259,14 +261,14 @@ fn a_backup_outlasts_outages_stalls_slow_links_and_a_rival_run() {
 fn credentials_come_only_from_the_source_that_the_variables_name() {
     let mock = Mock::start(|_, _| None);
     let list = |variables: &str| {
-        let mut command = mock.configure(command(CURRENT, "backup list s3://b"));
+        let mut command = mock.configure(command(current(), "backup list s3://b"));
         for variable in variables.replace("URL", &mock.url).split_terminator(',') {
             let (name, value) = variable.split_once('=').unwrap();
             command.env(format!("AWS_{name}"), value);
         }
         command
     };
-    let home = crate::tempdir();
+    let home = tempdir();
     let profiles =
         "[half]\naws_access_key_id=x\n[p]\naws_access_key_id = own\naws_secret_access_key = s";
     std::fs::write(home.path().join("f"), profiles).unwrap();
@@ -337,10 +339,10 @@ fn the_fix_names_the_cause_of_a_refusal() {
                 .then_some(Fault::Refuse(status, code))
         });
         let timeout = if status == 503 { "--timeout 2s" } else { "" };
-        let list = command(CURRENT, &format!("backup list s3://b {timeout}"));
+        let list = command(current(), &format!("backup list s3://b {timeout}"));
         assert_fails(&mut mock.configure(list), exit, fix);
     }
     let mock = Mock::start(|_, _| Some(Fault::Refuse(404, "")));
-    let mut list = mock.configure(command(CURRENT, "backup list s3://b"));
+    let mut list = mock.configure(command(current(), "backup list s3://b"));
     assert_fails(&mut list, 8, "check AWS_METADATA_ENDPOINT");
 }

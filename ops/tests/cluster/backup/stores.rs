@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
+use ringwood_testing::{
+    Fleet, HANG_TIMEOUT, Served, command, current, eventually, feed, json, skip, succeed, tempdir,
+    unused_address,
+};
+
 use super::{assert_fails, bytes};
-use crate::fleet::Fleet;
-use crate::nodes::{CURRENT, command, eventually, succeed, unused_address};
-use crate::skip::skip;
-use crate::{HANG_TIMEOUT, Served, feed, json, tempdir};
 
 /// A location, and access to its objects behind the program's back.
 pub(crate) trait Location {
@@ -259,7 +260,7 @@ fn s3_survives_interruption_and_shows_corruption() {
             "AWS_ENDPOINT_URL",
         ),
     ] {
-        let mut verify = command(CURRENT, &format!("backup verify {location}"));
+        let mut verify = command(current(), &format!("backup verify {location}"));
         assert_fails(verify.envs(s3.environment()).envs([variable]), code, cause);
     }
 }

@@ -3,11 +3,10 @@
 use std::io::BufReader;
 use std::process::Stdio;
 
+use ringwood_testing::{Nodes, Served, current, feed, json, next_line, stderr, tempdir};
 use serde_json::Value;
 
 use super::{assert_log, lines, release, released};
-use crate::nodes::{CURRENT, Nodes};
-use crate::{Served, feed, json, next_line, stderr, tempdir};
 
 /// Arguments, the exit code, and a part of the output.
 type Verb = (&'static str, i32, &'static str);
@@ -103,8 +102,8 @@ fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> V
 
     nodes.await_health(client);
     let status = |binary| json(&feed(&mut nodes.client(binary, "status -o json"), b""));
-    let old = status(if client == CURRENT { server } else { client });
-    assert_keeps_fields(&old, &status(CURRENT));
+    let old = status(if client == current() { server } else { client });
+    assert_keeps_fields(&old, &status(current()));
     let leader = ["n1", "n2", "n3"]
         .iter()
         .position(|name| old["logs"][1]["leader"] == *name);
@@ -145,14 +144,14 @@ fn assert_keeps_fields(old: &Value, new: &Value) {
 #[test]
 fn the_0_1_0_client_works_against_new_nodes() {
     let Some(old) = &released() else { return };
-    use_cluster(old, CURRENT, "", &[]);
-    use_cluster(old, CURRENT, "--shards 2", &[]);
+    use_cluster(old, current(), "", &[]);
+    use_cluster(old, current(), "--shards 2", &[]);
 }
 
 #[test]
 fn the_new_client_works_against_0_1_0_nodes() {
     let Some(old) = &released() else { return };
-    use_cluster(CURRENT, old, "", &[]);
+    use_cluster(current(), old, "", &[]);
 }
 
 #[test]
@@ -167,8 +166,8 @@ fn the_0_1_2_client_and_nodes_work_with_new_ones() {
 
 fn work_both_ways(version: &str) {
     let Some(old) = &release(version) else { return };
-    let by_old = use_cluster(old, CURRENT, "--shards 2", VERBS_OF_0_1_1);
-    let by_new = use_cluster(CURRENT, old, "--shards 2", VERBS_OF_0_1_1);
+    let by_old = use_cluster(old, current(), "--shards 2", VERBS_OF_0_1_1);
+    let by_new = use_cluster(current(), old, "--shards 2", VERBS_OF_0_1_1);
     assert_keeps_fields(&by_old.into(), &by_new.into());
 }
 
@@ -176,15 +175,15 @@ fn work_both_ways(version: &str) {
 fn the_0_1_1_client_lists_users_that_have_grants_on_transactions() {
     let Some(old) = &release("0.1.1") else { return };
     let home = tempdir();
-    let nodes = Nodes::init(CURRENT, home.path(), 1, "--logs a");
-    let _served = nodes.serve_all(CURRENT, "");
-    nodes.await_health(CURRENT);
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
+    let _served = nodes.serve_all(current(), "");
+    nodes.await_health(current());
     nodes.run(
-        CURRENT,
+        current(),
         "user grant bob append --logs orders --transactions billing",
         "",
     );
-    let [by_old, by_new] = [old, CURRENT].map(|binary| nodes.run(binary, "user list", ""));
+    let [by_old, by_new] = [old, current()].map(|binary| nodes.run(binary, "user list", ""));
     assert!(
         by_old.contains("orders") && !by_old.contains("billing"),
         "{by_old}"

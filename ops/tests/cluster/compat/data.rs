@@ -7,13 +7,13 @@ use std::time::Instant;
 
 use ringwood_core::frame::sum::crc32c;
 use ringwood_net::client::Client;
+use ringwood_testing::{
+    HANG_TIMEOUT, Nodes, Served, command, current, eventually, feed, json, skip, skip_journal_fill,
+    start, stderr, succeed, tempdir, unused_address,
+};
 use serde_json::Value;
 
 use super::{assert_log, lines, release, released};
-use crate::nodes::{
-    CURRENT, Nodes, command, eventually, skip_journal_fill, start, succeed, unused_address,
-};
-use crate::{HANG_TIMEOUT, Served, feed, json, skip, stderr, tempdir};
 
 /// Uses a single node, so that no peer can replace what the new binary fails to read.
 fn open_released_directory(end: fn(Served)) {
@@ -43,27 +43,27 @@ fn open_released_directory(end: fn(Served)) {
     });
     served.into_iter().for_each(end);
 
-    succeed(command(CURRENT, "verify").arg(dir), "");
-    let served = nodes.serve_all(CURRENT, "");
+    succeed(command(current(), "verify").arg(dir), "");
+    let served = nodes.serve_all(current(), "");
     for (position, (log, first, end, size)) in logs.into_iter().enumerate() {
         nodes.run(
-            CURRENT,
+            current(),
             &format!("append {log}"),
             &lines(end..end + 50, size),
         );
-        assert_log(&nodes, CURRENT, log, first, &lines(first..end + 50, size));
+        assert_log(&nodes, current(), log, first, &lines(first..end + 50, size));
         // A recovered trim shows only once the new term has committed, which the append proves.
-        let status = json(&feed(&mut nodes.client(CURRENT, "status -o json"), b""));
+        let status = json(&feed(&mut nodes.client(current(), "status -o json"), b""));
         assert_eq!(status["logs"][position]["first_offset"], first.to_string());
     }
     // The old release must still open the directory, even after a log's last segment is deleted.
-    nodes.run(CURRENT, "log trim segment --before 5049", "");
-    nodes.run(CURRENT, "log trim trimmed --before 1300", "");
+    nodes.run(current(), "log trim segment --before 5049", "");
+    nodes.run(current(), "log trim trimmed --before 1300", "");
     eventually("the last segment is deleted", || {
         !dir.join("log-1/segment-00000001").exists()
     });
     served.into_iter().for_each(end);
-    succeed(command(CURRENT, "verify").arg(dir), "");
+    succeed(command(current(), "verify").arg(dir), "");
     let _served = nodes.serve_all(old, "");
     assert_log(&nodes, old, "segment", 5_049, &lines(5_049..5_050, 1_000));
     nodes.run(old, "append trimmed", "next\n");
@@ -83,10 +83,10 @@ fn a_killed_released_directory_opens_whole() {
 /// The binaries that open a directory of 0.1.1 in turn, and whether each runs `cluster upgrade`.
 fn successors(old: &str) -> [(&str, bool); 4] {
     [
-        (CURRENT, false),
+        (current(), false),
         (old, false),
-        (CURRENT, true),
-        (CURRENT, false),
+        (current(), true),
+        (current(), false),
     ]
 }
 
@@ -106,7 +106,7 @@ fn leases_users_and_kafka_offsets_of_0_1_1_are_kept() {
         command
     };
     let run = |binary: &str, args: &str| succeed(&mut at_home(binary, args), "");
-    let code = |args: &str| feed(&mut at_home(CURRENT, args), b"").status.code();
+    let code = |args: &str| feed(&mut at_home(current(), args), b"").status.code();
     let serve = |binary: &str| {
         let args = format!("serve n1 --spin never --tls-cert certs/n1.crt --kafka {broker}");
         let served = start(&mut at_home(binary, &args));
@@ -169,7 +169,7 @@ fn leases_users_and_kafka_offsets_of_0_1_1_are_kept() {
         served.end();
         served = serve(binary);
         if upgrades {
-            run(CURRENT, "cluster upgrade");
+            run(current(), "cluster upgrade");
         }
         assert_eq!(views(), expected, "{binary}");
         run(binary, &format!("lease renew held --token {held}"));
@@ -233,7 +233,7 @@ async fn linked_segments_and_packs_of_0_1_1_open_whole() {
         assert!(has_file("log-1", ".journal") && has_file("packs", ""));
         served = nodes.serve_all(binary, "--spin never");
         if upgrades {
-            nodes.run(CURRENT, "cluster upgrade", "");
+            nodes.run(current(), "cluster upgrade", "");
             continue;
         }
         let client = connect().await;
@@ -253,7 +253,7 @@ async fn linked_segments_and_packs_of_0_1_1_open_whole() {
         }
     }
     served.into_iter().for_each(Served::end);
-    succeed(command(CURRENT, "verify").arg(dir), "");
+    succeed(command(current(), "verify").arg(dir), "");
 }
 
 /// A checksum of every file below `dir`.
@@ -275,14 +275,14 @@ fn both_releases_refuse_a_new_or_upgraded_directory_and_change_nothing() {
     let (Some(first), Some(second)) = (&released(), &release("0.1.1")) else {
         return;
     };
-    for (founder, init_args) in [(CURRENT, "--shards 2"), (second, "")] {
+    for (founder, init_args) in [(current(), "--shards 2"), (second, "")] {
         let home = tempdir();
         let nodes = Nodes::init(founder, home.path(), 1, &format!("--logs a,b {init_args}"));
         let dir = &nodes.dirs[0];
-        let served = nodes.serve_all(CURRENT, "");
-        nodes.run(CURRENT, "append b", "kept\n");
-        if founder != CURRENT {
-            nodes.run(CURRENT, "cluster upgrade", "");
+        let served = nodes.serve_all(current(), "");
+        nodes.run(current(), "append b", "kept\n");
+        if founder != current() {
+            nodes.run(current(), "cluster upgrade", "");
         }
         drop(served);
         let before = contents(dir);

@@ -3,11 +3,10 @@
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::{AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest};
 use kafka_protocol::records::Record;
+use ringwood_testing::kafka::{Raw, produce, record, text};
+use ringwood_testing::{Fleet, current, eventually, unused_address};
 
 use super::release;
-use crate::fleet::Fleet;
-use crate::kafka::raw::{Raw, produce, record, text};
-use crate::nodes::{CURRENT, eventually, unused_address};
 
 /// Opens a transaction with one record in `t-0`, and returns the request that commits it.
 fn begin(broker: &str, value: &'static str) -> EndTxnRequest {
@@ -74,9 +73,9 @@ fn compacted_logs_open_transactions_and_backups_pass_between_0_1_2_and_this_rele
     // Each round replaces the keys from 200 * round on. The one before it has left a transaction open.
     let rounds = [
         (old.as_str(), "a"),
-        (CURRENT, "b"),
+        (current(), "b"),
         (old, "c"),
-        (CURRENT, "d"),
+        (current(), "d"),
     ];
     for (round, (binary, transaction)) in rounds.into_iter().enumerate() {
         fleet.kill("n1");
@@ -101,13 +100,13 @@ fn compacted_logs_open_transactions_and_backups_pass_between_0_1_2_and_this_rele
         let line = |key| value(key, round.min(key / 200)) + "\n";
         kept = (10 * round..1000).map(line).collect();
         // The other release's client rewrites the manifest, and reads the chunks.
-        fleet.binary = if binary == CURRENT { old } else { CURRENT }.into();
+        fleet.binary = if binary == current() { old } else { current() }.into();
         fleet.run(&format!("log trim c --before {}", 10 * round));
-        for reader in [old, CURRENT] {
+        for reader in [old, current()] {
             fleet.binary = reader.into();
             eventually("the log is cleaned", || fleet.run("read c") == kept);
         }
-        fleet.binary = if round == 0 { old } else { CURRENT }.into();
+        fleet.binary = if round == 0 { old } else { current() }.into();
         if round != 2 {
             fleet.run(&format!("backup create {backup}"));
         }

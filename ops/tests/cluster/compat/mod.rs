@@ -9,9 +9,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use ringwood_net::ring::{Ring, RingOptions};
-
-use crate::nodes::Nodes;
-use crate::skip;
+use ringwood_testing::{Nodes, skip};
 
 /// The binary of a release, from the folder that `RINGWOOD_RELEASED` names or from `target/released`.
 /// Skips the test and returns `None` if it cannot run.

@@ -6,12 +6,12 @@ use std::process::Stdio;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-use super::{assert_log, lines, release, released};
-use crate::fleet::Fleet;
-use crate::nodes::{
-    CURRENT, Nodes, command, eventually, skip_journal_fill, start, succeed, unused_address,
+use ringwood_testing::{
+    Fleet, Nodes, Served, command, current, eventually, feed, json, next_line, skip_journal_fill,
+    start, stderr, succeed, tempdir, unused_address,
 };
-use crate::{Served, feed, json, next_line, stderr, tempdir};
+
+use super::{assert_log, lines, release, released};
 
 /// Feeds one `append` process until `stop` is disconnected; returns the acknowledged record count.
 fn produce(nodes: &Nodes, client: &str, log: &str, stop: &Receiver<()>) -> usize {
@@ -55,7 +55,7 @@ fn roll(
     mut step: impl FnMut(),
 ) {
     std::thread::scope(|scope| {
-        let producers = [(old, "a"), (CURRENT, "b")].map(|(client, log)| {
+        let producers = [(old, "a"), (current(), "b")].map(|(client, log)| {
             let (running, stop) = channel();
             let producer = scope.spawn(move || produce(nodes, client, log, &stop));
             (log, running, producer)
@@ -66,25 +66,25 @@ fn roll(
         };
         await_progress(nodes, old);
         for &(position, binary) in restarts {
-            let refused = feed(&mut nodes.client(CURRENT, "cluster upgrade"), b"");
+            let refused = feed(&mut nodes.client(current(), "cluster upgrade"), b"");
             assert_eq!(refused.status.code(), Some(5), "{refused:?}");
             served.remove(position).end();
             // While the second node is down, each quorum has one node of each version.
             step();
             if position == 2 {
-                let refused = feed(&mut nodes.client(CURRENT, "cluster upgrade"), b"");
+                let refused = feed(&mut nodes.client(current(), "cluster upgrade"), b"");
                 assert_eq!(refused.status.code(), Some(5), "{refused:?}");
             }
             served.insert(position, nodes.serve(binary, position, "--spin never"));
-            nodes.await_health(CURRENT);
+            nodes.await_health(current());
             step();
         }
-        nodes.run(CURRENT, "cluster upgrade --timeout 60s", "");
+        nodes.run(current(), "cluster upgrade --timeout 60s", "");
         step();
         for (log, running, producer) in producers {
             drop(running);
             let count = producer.join().expect("every record was acknowledged");
-            assert_log(nodes, CURRENT, log, 0, &lines(0..count, 500));
+            assert_log(nodes, current(), log, 0, &lines(0..count, 500));
         }
     });
 }
@@ -92,7 +92,7 @@ fn roll(
 fn stop_and_verify(nodes: &Nodes, served: Vec<Served>) {
     for (node, dir) in served.into_iter().zip(&nodes.dirs) {
         node.end();
-        succeed(command(CURRENT, "verify").arg(dir), "");
+        succeed(command(current(), "verify").arg(dir), "");
     }
 }
 
@@ -102,7 +102,7 @@ fn a_0_1_0_cluster_upgrades_one_node_at_a_time_under_load() {
     let home = tempdir();
     let nodes = &Nodes::init(old, home.path(), 3, "--logs a,b");
     let mut served = nodes.serve_all(old, "");
-    let restarts = [(0, CURRENT), (1, CURRENT), (2, CURRENT)];
+    let restarts = [(0, current()), (1, current()), (2, current())];
     roll(nodes, &mut served, old, &restarts, || {});
     stop_and_verify(nodes, served);
 }
@@ -113,7 +113,7 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
     let home = tempdir();
     let nodes = &Nodes::init(old, home.path(), 3, "--logs a,b");
     let mut served = nodes.serve_all(old, "--spin never");
-    let holders = [(old.as_str(), "old"), (CURRENT, "new")].map(|(client, name)| {
+    let holders = [(old.as_str(), "old"), (current(), "new")].map(|(client, name)| {
         let mut elect = nodes.client(client, &format!("elect {name} --ttl 15s -- sh -c"));
         let elect = elect.arg("echo up; read line").stdin(Stdio::piped());
         let mut elect = Served(elect.stdout(Stdio::piped()).spawn().unwrap());
@@ -122,19 +122,19 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
     });
     let leases = nodes.run(old, "lease list", "");
     for args in ["log describe a", "log delete a --dry-run"] {
-        let text = nodes.run(CURRENT, args, "");
+        let text = nodes.run(current(), args, "");
         assert!(text.contains(": unknown\n"), "the size in {text}");
     }
     let mut created = Vec::new();
     let restarts = [
-        (0, CURRENT),
+        (0, current()),
         (0, old),
-        (0, CURRENT),
-        (1, CURRENT),
-        (2, CURRENT),
+        (0, current()),
+        (1, current()),
+        (2, current()),
     ];
     roll(nodes, &mut served, old, &restarts, || {
-        for client in [old, CURRENT] {
+        for client in [old, current()] {
             let log = format!("log-{}", created.len());
             nodes.run(
                 client,
@@ -184,8 +184,8 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
             .contains("speaks wire version 4")
     });
     drop(stale);
-    served.push(nodes.serve(CURRENT, 2, "--spin never"));
-    nodes.await_health(CURRENT);
+    served.push(nodes.serve(current(), 2, "--spin never"));
+    nodes.await_health(current());
     stop_and_verify(nodes, served);
 }
 

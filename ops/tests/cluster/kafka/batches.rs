@@ -8,12 +8,11 @@ use flate2::Compression;
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::records::Record;
 use ringwood_core::log::block::batch::{ATTRIBUTES_AT, HEADER_SIZE, seal};
+use ringwood_testing::kafka::{Raw, encode, fetch, produce, record, records};
+use ringwood_testing::{Served, command, current, next_line, succeed};
 
 use super::Brokers;
-use super::raw::{Raw, encode, fetch, produce, record, records};
 use crate::compat::release;
-use crate::nodes::{CURRENT, command, succeed};
-use crate::{Served, next_line};
 
 const COUNT: i32 = 3000;
 
@@ -85,7 +84,7 @@ fn a_compressed_batch_is_served_as_sent_and_every_release_reads_its_records() {
 
     let expected: Vec<_> = (0..3 * COUNT).map(value).chain(["native".into()]).collect();
     let endpoints = brokers.fleet.endpoints().join(",");
-    for binary in [Some(CURRENT.into()), release("0.1.1"), release("0.1.0")]
+    for binary in [Some(current().into()), release("0.1.1"), release("0.1.0")]
         .iter()
         .flatten()
     {

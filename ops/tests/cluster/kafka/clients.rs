@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use ringwood_testing::{command, skip, succeed};
+
 use super::Brokers;
-use crate::nodes::{command, succeed};
 
 pub(crate) fn source(path: &str) -> PathBuf {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/kafka")).join(path)
@@ -14,7 +15,7 @@ pub(crate) fn built(name: &str) -> Option<PathBuf> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("kafka-clients");
     let found = Some(folder.join(name)).filter(|path| path.exists());
     if found.is_none() {
-        crate::skip("needs the programs of .ci/build-kafka-clients");
+        skip("needs the programs of .ci/build-kafka-clients");
     }
     found
 }

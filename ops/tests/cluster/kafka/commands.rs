@@ -7,15 +7,13 @@ use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{CreatePartitionsRequest, MetadataRequest};
+use ringwood_testing::kafka::{create_topic, text};
+use ringwood_testing::{Fleet, Served, eventually, feed, next_line, stderr};
 use serde_json::{Value, json};
 
 use super::Brokers;
 use super::python::{has_clients, kcat};
-use super::raw::{create_topic, text};
 use super::topics::settings;
-use crate::fleet::Fleet;
-use crate::nodes::eventually;
-use crate::{Served, feed, next_line, stderr};
 
 fn sorted(text: &str) -> Vec<&str> {
     let mut lines = Vec::from_iter(text.lines());

@@ -8,11 +8,11 @@ use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListO
 use kafka_protocol::messages::produce_request::PartitionProduceData;
 use kafka_protocol::messages::{DeleteRecordsRequest, ListOffsetsRequest};
 use kafka_protocol::records::Record;
+use ringwood_testing::eventually;
+use ringwood_testing::kafka::{Raw, encode, fetch, produce, record, records, text};
 
 use super::Brokers;
-use super::raw::{Raw, encode, fetch, produce, record, records, text};
 use super::topics::{alter, settings};
-use crate::nodes::eventually;
 
 /// Reads as a consumer does, and returns the offsets.
 pub(super) fn consume(raw: &mut Raw, mut next: i64, size_max: i32) -> Vec<i64> {

@@ -4,11 +4,11 @@ use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{DeleteTopicsRequest, FetchRequest, ListOffsetsRequest};
 use kafka_protocol::records::Record;
+use ringwood_testing::http::scrape;
+use ringwood_testing::kafka::{fetch, produce, record, records, text};
+use ringwood_testing::unused_address;
 
 use super::Brokers;
-use super::raw::{fetch, produce, record, records, text};
-use crate::nodes::unused_address;
-use crate::web::scrape;
 
 #[test]
 fn large_stored_batches_are_not_copied() {

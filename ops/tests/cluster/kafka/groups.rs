@@ -1,6 +1,5 @@
 //! Consumer groups.
 
-mod client;
 mod consumer;
 mod edit;
 mod failover;
@@ -18,12 +17,11 @@ use kafka_protocol::messages::{
     OffsetFetchRequest,
 };
 use kafka_protocol::protocol::Encodable;
+use ringwood_testing::kafka::member::{LEADER_EPOCH, Member, SUBSCRIPTION, coordinates, result};
+use ringwood_testing::kafka::{Raw, text};
+use ringwood_testing::{Fleet, Nodes, current, eventually, tempdir, unused_address};
 
-use self::client::{LEADER_EPOCH, Member, SUBSCRIPTION, coordinates, result};
 use super::Brokers;
-use super::raw::{Raw, text};
-use crate::fleet::Fleet;
-use crate::nodes::{CURRENT, Nodes, eventually, unused_address};
 
 const NO_DELAY: &str = "--kafka-initial-rebalance-delay 0";
 
@@ -307,7 +305,7 @@ fn this_release_and_the_previous_one_take_over_each_others_groups() {
     let Some(released) = crate::compat::release("0.1.1") else {
         return;
     };
-    let (home, broker) = (crate::tempdir(), unused_address());
+    let (home, broker) = (tempdir(), unused_address());
     let nodes = Nodes::init(&released, home.path(), 1, "--logs t-0,u-0");
     let serve = |binary| {
         let served = nodes.serve(binary, 0, &format!("--spin never --kafka {broker}"));
@@ -320,7 +318,7 @@ fn this_release_and_the_previous_one_take_over_each_others_groups() {
     old.commit(8, "t", 1).and(old.commit(8, "u", 2)).unwrap();
     served.end();
 
-    let (served, mut new) = serve(CURRENT);
+    let (served, mut new) = serve(current());
     assert_eq!(new.offsets(), ["t=1", "u=2"]);
     assert_eq!(new.join_and_sync("ignored"), "kept");
     new.commit(9, "t", 3).and(new.delete_offset("u")).unwrap();

@@ -10,15 +10,16 @@ use kafka_protocol::records::Record;
 use ringwood_core::log::block::batch::Batch as KafkaBatch;
 use ringwood_net::client::TransactionStep::{self, Abort, Begin, Commit};
 use ringwood_net::client::{Batch, Client, Ticket};
+use ringwood_testing::http::scrape;
+use ringwood_testing::kafka::{Raw, encode, fetch, record, records, text};
+use ringwood_testing::{
+    Served, command, eventually, feed, next_line, stderr, succeed, unused_address,
+};
 use tokio::runtime::Runtime;
 
 use super::Brokers;
 use super::compaction::consume;
-use super::raw::{Raw, encode, fetch, record, records, text};
 use crate::compat::release;
-use crate::nodes::{command, eventually, succeed, unused_address};
-use crate::web::scrape;
-use crate::{Served, feed, next_line, stderr};
 
 /// Writes transactions to partition 0 of topic `t`.
 struct Writer {

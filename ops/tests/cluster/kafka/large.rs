@@ -4,17 +4,15 @@ use bytes::Bytes;
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::records::Record;
 use ringwood_net::client::{ReadRequest, StoredMessage};
+use ringwood_testing::http::{get_json, scrape};
+use ringwood_testing::kafka::{Raw, encode, fetch, produce, record, records};
+use ringwood_testing::{Fleet, current, eventually, feed, stderr, unused_address};
 use serde_json::json;
 
 use super::Brokers;
-use super::raw::{Raw, encode, fetch, produce, record, records};
 use super::topics::settings;
 use crate::compat::release;
-use crate::fleet::Fleet;
 use crate::model::data::compress;
-use crate::nodes::{CURRENT, eventually, unused_address};
-use crate::web::{get_json, scrape};
-use crate::{feed, stderr};
 
 /// Text that compresses by only a quarter.
 fn noise(seed: u64, size: usize) -> String {
@@ -33,7 +31,7 @@ fn keyed(key: &str, value: &str) -> Record {
 
 /// Returns the error code and the offset.
 fn send(raw: &mut Raw, topic: &str, record: Record, codec: u8) -> (i16, i64) {
-    let mut request = produce(topic, 0, super::raw::record(""));
+    let mut request = produce(topic, 0, ringwood_testing::kafka::record(""));
     request.topic_data[0].partition_data[0].records = Some(compress(&encode(&[record]), codec));
     raw.send(9, &request);
     let response = raw.produced();
@@ -57,7 +55,7 @@ fn assert_released_clients_stop(fleet: &mut Fleet, log: &str) {
         assert!(is_clear && !output.status.success(), "{}", stderr(&output));
         assert_eq!(output.stdout, b"small\n");
     }
-    fleet.binary = CURRENT.into();
+    fleet.binary = current().into();
 }
 
 #[test]
@@ -188,14 +186,14 @@ fn large_records_wait_for_the_upgrade_from_0_1_2() {
         unused_address(),
     );
     let raise = "log alter t-0 --max-record-size 2MiB";
-    for binary in [&old, CURRENT] {
+    for binary in [&old, current()] {
         fleet.binary = binary.into();
         fleet.serve("n1", &format!("--kafka {broker}"));
         fleet.await_health();
         if binary == old {
             fleet.run("topic create wide -c max.message.bytes=100000000");
         }
-        fleet.binary = CURRENT.into();
+        fleet.binary = current().into();
         fleet.fails(5, raise, "need feature level 3");
         fleet.fails(
             5,

@@ -10,15 +10,13 @@ use kafka_protocol::messages::{
     TxnOffsetCommitRequest,
 };
 use kafka_protocol::records::Record;
+use ringwood_testing::http::scrape;
+use ringwood_testing::kafka::{Raw, fetch, produce, record, records, text};
+use ringwood_testing::{Fleet, Served, eventually, next_line, unused_address};
 use rustix::process::Signal;
 
 use super::Brokers;
 use super::python::has_clients;
-use super::raw::{Raw, fetch, produce, record, records, text};
-use crate::fleet::Fleet;
-use crate::nodes::{eventually, unused_address};
-use crate::web::scrape;
-use crate::{Served, next_line};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 

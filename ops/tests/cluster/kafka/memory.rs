@@ -4,12 +4,11 @@ use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::{FetchRequest, JoinGroupRequest};
+use ringwood_testing::kafka::{Raw, fetch, produce, record, records, text};
+use ringwood_testing::{eventually, pid_of};
 use rustix::process::{Resource, Rlimit, prlimit};
 
 use super::Brokers;
-use super::raw::{Raw, fetch, produce, record, records, text};
-use crate::nodes::eventually;
-use crate::pid_of;
 
 /// The budget in docs/use/kafka.md, without the share for transactions.
 const BUDGET: u64 = 384 << 20;

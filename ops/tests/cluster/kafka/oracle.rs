@@ -10,10 +10,10 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
+use ringwood_testing::{Served, command, eventually, stderr, succeed, tempdir, unused_address};
+
 use super::Brokers;
 use super::clients::{built, source};
-use crate::nodes::{command, eventually, succeed, unused_address};
-use crate::{Served, stderr, tempdir};
 
 const TRANSCRIPT: &str = include_str!("../../kafka/apache-kafka.txt");
 const DIFFERENCES: &str = include_str!("../../kafka/differences.txt");

@@ -14,11 +14,11 @@ use kafka_protocol::messages::{
     AlterPartitionReassignmentsRequest, BrokerId, CreatePartitionsRequest, ElectLeadersRequest,
     ListPartitionReassignmentsRequest, MetadataRequest,
 };
+use ringwood_testing::http::scrape;
+use ringwood_testing::kafka::{Raw, create_topic, fetch, record, records, text};
+use ringwood_testing::{eventually, unused_address};
 
 use super::Brokers;
-use super::raw::{Raw, create_topic, fetch, record, records, text};
-use crate::nodes::{eventually, unused_address};
-use crate::web::scrape;
 
 pub(crate) fn describe(raw: &mut Raw, topic: &str) -> Vec<MetadataResponsePartition> {
     let topic = MetadataRequestTopic::default().with_name(Some(text(topic)));

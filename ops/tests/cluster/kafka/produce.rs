@@ -3,12 +3,11 @@
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::{DeleteTopicsRequest, MetadataRequest};
 use kafka_protocol::records::{Record, TimestampType};
+use ringwood_testing::kafka::{Raw, fetch, produce, record, records, text};
+use ringwood_testing::{Fleet, eventually, tempdir, unused_address};
 use rustix::process::Signal;
 
 use super::Brokers;
-use super::raw::{Raw, fetch, produce, record, records, text};
-use crate::fleet::Fleet;
-use crate::nodes::{eventually, unused_address};
 
 /// A record of an idempotent producer. Its value is its sequence.
 fn sequenced(sequence: i32) -> Record {
@@ -210,7 +209,7 @@ fn a_batch_that_overtakes_one_at_another_listener_can_be_sent_again() {
 fn a_partition_that_awaits_its_restore_refuses_batches_without_waiting() {
     let mut brokers = Brokers::start(1, "");
     brokers.connect("n1").create("t", 1, 1, &[]);
-    let location = crate::tempdir();
+    let location = tempdir();
     let location = location.path().to_str().unwrap();
     brokers.fleet.run(&format!("backup create {location}"));
     brokers.fleet = Fleet::restore(location, &[unused_address()], "--shards 1 --defer t");

@@ -6,11 +6,11 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 use std::time::Duration;
 
+use ringwood_testing::{Served, command, tempdir};
+
 use super::Brokers;
 use super::clients::{built, source};
 use super::oracle::start_apache_kafka;
-use crate::nodes::command;
-use crate::{Served, tempdir};
 
 /// Long enough for clients to find another coordinator.
 const OUTAGE: Duration = Duration::from_secs(7);

@@ -4,18 +4,20 @@ use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
+use ringwood_testing::{
+    Dev, HANG_TIMEOUT, Served, command, eventually, next_line, reserve_ports, skip, succeed,
+    tempdir,
+};
 use serde_json::Value;
 
 use super::Brokers;
-use crate::nodes::{command, eventually, reserve_ports, succeed};
-use crate::{Dev, HANG_TIMEOUT, Served, next_line, tempdir};
 
 pub(crate) fn has_clients() -> bool {
     let works = |command: &mut Command| command.output().is_ok_and(|it| it.status.success());
     let found = works(&mut command("kcat", "-V"))
         && works(command("python3", "-c").arg("import confluent_kafka, kafka"));
     if !found {
-        crate::skip("needs kcat, and python3 with ops/tests/kafka/requirements.txt");
+        skip("needs kcat, and python3 with ops/tests/kafka/requirements.txt");
     }
     found
 }

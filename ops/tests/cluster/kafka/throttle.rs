@@ -6,11 +6,11 @@ use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::{FetchRequest, MetadataRequest, ProduceRequest};
 use ringwood_core::catalog::Change;
 use ringwood_core::catalog::access::{AccessChange, Direction, Entity, Selector};
+use ringwood_testing::http::scrape;
+use ringwood_testing::kafka::{fetch, produce, record, records, text};
+use ringwood_testing::{eventually, unused_address};
 
 use super::Brokers;
-use super::raw::{fetch, produce, record, records, text};
-use crate::nodes::{eventually, unused_address};
-use crate::web::scrape;
 
 #[tokio::test]
 async fn a_client_in_debt_is_answered_and_then_held_until_its_quota_is_raised_or_removed() {

@@ -12,11 +12,10 @@ use kafka_protocol::messages::{
     IncrementalAlterConfigsRequest,
 };
 use kafka_protocol::protocol::Encodable;
+use ringwood_testing::kafka::{Raw, create_topic, fetch, record, records, text};
+use ringwood_testing::{Fleet, eventually, unused_address};
 
 use super::Brokers;
-use super::raw::{Raw, create_topic, fetch, record, records, text};
-use crate::fleet::Fleet;
-use crate::nodes::{eventually, unused_address};
 
 fn describe(topic: &str) -> DescribeConfigsRequest {
     let resource = DescribeConfigsResource::default()

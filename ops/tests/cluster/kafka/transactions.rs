@@ -23,12 +23,11 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::Request;
 use kafka_protocol::records::Record;
+use ringwood_testing::http::scrape;
+use ringwood_testing::kafka::{Raw, fetch, produce, record, records, text};
+use ringwood_testing::{Fleet, Nodes, current, eventually, tempdir, unused_address};
 
 use super::Brokers;
-use super::raw::{Raw, fetch, produce, record, records, text};
-use crate::fleet::Fleet;
-use crate::nodes::{CURRENT, Nodes, eventually, unused_address};
-use crate::web::scrape;
 
 const PARTITIONS: [i32; 3] = [0, 1, 2];
 const LONG_TIMEOUT_MS: i32 = 900_000;
@@ -350,7 +349,7 @@ fn transactions_wait_for_the_upgrade_of_the_cluster() {
     let Some(released) = crate::compat::release("0.1.1") else {
         return;
     };
-    let (home, broker) = (crate::tempdir(), unused_address());
+    let (home, broker) = (tempdir(), unused_address());
     let nodes = Nodes::init(&released, home.path(), 1, "--logs t-0");
     let serve = |binary| {
         let served = nodes.serve(binary, 0, &format!("--spin never --kafka {broker}"));
@@ -358,7 +357,7 @@ fn transactions_wait_for_the_upgrade_of_the_cluster() {
         served
     };
     serve(&released).end();
-    let _served = serve(CURRENT);
+    let _served = serve(current());
     let mut raw = Raw::connect(&broker);
     let find = FindCoordinatorRequest::default().with_key_type(1);
     let message = raw.call(3, &find).error_message.unwrap();
@@ -366,7 +365,7 @@ fn transactions_wait_for_the_upgrade_of_the_cluster() {
     let init = init_request("a", 1000);
     let refusal = Code::TransactionalIdAuthorizationFailed.code();
     assert_eq!(raw.call(4, &init).error_code, refusal);
-    nodes.run(CURRENT, "cluster upgrade --yes", "");
+    nodes.run(current(), "cluster upgrade --yes", "");
     eventually("an id is accepted", || raw.call(4, &init).error_code == 0);
 }
 
@@ -380,7 +379,7 @@ fn a_restore_keeps_outcomes_and_offsets_and_aborts_open_transactions() {
         ended.end(&brokers, commits).unwrap();
     }
     open.begin(&brokers, "open", 9);
-    let location = crate::tempdir();
+    let location = tempdir();
     let location = location.path().to_str().unwrap();
     brokers.fleet.run(&format!("backup create {location}"));
     brokers.fleet = Fleet::restore(location, &[unused_address()], "");

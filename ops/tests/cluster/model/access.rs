@@ -9,9 +9,7 @@ use ringwood_core::catalog::access::acl::{Acl, Kind, Operation};
 use ringwood_core::catalog::access::{AccessChange, Direction, Entity, Selector, Verifier};
 use ringwood_net::client::admin::Change;
 use ringwood_net::security::{Grant, Resource, Right};
-
-use crate::fleet::Fleet;
-use crate::nodes::eventually;
+use ringwood_testing::{Fleet, eventually};
 
 /// Each user, with what it has.
 type State = BTreeSet<(String, &'static str)>;

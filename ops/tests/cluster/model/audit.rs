@@ -5,15 +5,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Mutex;
 
-use ringwood_core::topology::kept_name;
-
 use ringwood_core::archive::OBJECT_SIZE;
 use ringwood_core::client::Isolation;
+use ringwood_core::topology::kept_name;
+use ringwood_testing::Fleet;
 
 use super::lock;
 use super::native::Session;
 use super::reference::Reference;
-use crate::fleet::Fleet;
 
 /// Segments, as the manual states them, each with room for one block more.
 const SEGMENT_SIZE: u64 = 65 << 20;

@@ -2,11 +2,11 @@
 
 use std::fs::File;
 
+use ringwood_testing::{Fleet, current, skip_journal_fill, start};
+
 use super::Mix;
 use crate::compat::release;
-use crate::fleet::Fleet;
 use crate::full_disk::Mounted;
-use crate::nodes::{CURRENT, skip_journal_fill, start};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -17,7 +17,7 @@ pub(super) struct Cluster {
 
 /// `MODEL_BINARY` tests another build, such as a release.
 pub(super) fn binary() -> String {
-    std::env::var("MODEL_BINARY").unwrap_or(CURRENT.into())
+    std::env::var("MODEL_BINARY").unwrap_or(current().into())
 }
 
 impl Cluster {
@@ -76,7 +76,7 @@ impl Cluster {
         );
         let fleet = self.fleet();
         // One node has the smallest read cache, so that it evicts. Releases lack the flag.
-        if name == "n2" && fleet.binary == CURRENT {
+        if name == "n2" && fleet.binary == current() {
             args += " --read-cache 0";
         }
         let log = (File::options().create(true).append(true)).open(fleet.dir("server.log"));

@@ -17,11 +17,12 @@ use kafka_protocol::messages::{
     SyncGroupRequest,
 };
 use kafka_protocol::protocol::StrBytes;
+use ringwood_testing::HANG_TIMEOUT;
+use ringwood_testing::kafka::{commits, fetch, text};
 
 use super::data::pick;
 use super::kafka::{Connection, check_fetched, partition_of};
 use super::{Era, LOGS, TIMEOUT, World, lock};
-use crate::kafka::raw::{commits, fetch, text};
 
 const GROUP: &str = "group";
 
@@ -121,7 +122,7 @@ pub(super) fn consume(world: &World, mut rng: Rng) {
         let (end, began) = (world.reference().log(log).end(), Instant::now());
         while step(at, 1 << 20, false) < end {
             assert!(
-                began.elapsed() < crate::HANG_TIMEOUT,
+                began.elapsed() < HANG_TIMEOUT,
                 "it does not reach the end of {log}"
             );
         }
@@ -327,7 +328,7 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
     let (end, began) = (world.reference().log(log).end(), Instant::now());
     while step() < end {
         assert!(
-            began.elapsed() < crate::HANG_TIMEOUT,
+            began.elapsed() < HANG_TIMEOUT,
             "it does not reach the end of {log}"
         );
     }

@@ -10,10 +10,10 @@ use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::protocol::Request;
 use kafka_protocol::records::RecordBatchDecoder;
 use ringwood_core::log::block::batch::{ATTRIBUTES_AT, Batch, CODEC_MASK, HEADER_SIZE, seal};
+use ringwood_testing::kafka::{Raw, text};
 
 use super::reference::Read;
 use super::{TIMEOUT, World};
-use crate::kafka::raw::{Raw, text};
 
 pub(super) struct Connection<'a> {
     world: &'a World,

@@ -21,11 +21,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use ringwood_testing::unused_address;
 
 use self::cluster::Cluster;
 use self::operator::Operator;
 use self::reference::Reference;
-use crate::nodes::unused_address;
 
 /// How long the operator acts in one seed.
 const DURATION: Duration = Duration::from_secs(20);

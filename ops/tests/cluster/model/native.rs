@@ -9,6 +9,7 @@ use ringwood_net::client::lease::Owner;
 use ringwood_net::client::{
     AppendError, Batch, Client, Cursor, FetchError, Message, StoredMessage,
 };
+use ringwood_testing::HANG_TIMEOUT;
 use tokio::runtime::Runtime;
 
 use super::data::{Record, Shape, pick};
@@ -173,7 +174,7 @@ pub(super) fn read(world: &World, mut rng: Rng) {
     let (end, began) = (world.reference().log(log).end(), Instant::now());
     while step(log, &mut tail) < end {
         assert!(
-            began.elapsed() < crate::HANG_TIMEOUT,
+            began.elapsed() < HANG_TIMEOUT,
             "it does not reach the end of {log}"
         );
     }

@@ -10,6 +10,10 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use kafka_protocol::messages::MetadataRequest;
+use ringwood_testing::kafka::Raw;
+use ringwood_testing::{
+    HANG_TIMEOUT, current, eventually, feed, json, stderr, tempdir, unused_address,
+};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -23,10 +27,7 @@ use super::reference::{Log, Reference};
 use super::settings::Settings;
 use super::{DURATION, Era, LOGS, TOPICS, World, audit, lock};
 use crate::kafka::placement::{describe, reassign, reassignments};
-use crate::kafka::raw::Raw;
-use crate::nodes::{CURRENT, eventually, unused_address};
 use crate::tiering::Outage;
-use crate::{feed, stderr, tempdir};
 
 enum Fault {
     Killed(String),
@@ -83,7 +84,7 @@ impl<'a> Operator<'a> {
             }
             world.note(format_args!("  exit code {:?}", output.status.code()));
             assert!(
-                began.elapsed() < crate::HANG_TIMEOUT,
+                began.elapsed() < HANG_TIMEOUT,
                 "{args}: {}",
                 stderr(&output)
             );
@@ -280,7 +281,7 @@ impl<'a> Operator<'a> {
             self.heal();
         }
         self.world.note("change users");
-        let is_upgraded = self.old_nodes.is_empty() && binary() == CURRENT;
+        let is_upgraded = self.old_nodes.is_empty() && binary() == current();
         self.access
             .change(self.cluster.fleet(), &mut self.rng, is_upgraded);
     }
@@ -422,7 +423,7 @@ impl<'a> Operator<'a> {
                 .success()
                 .then_some(())
                 .ok_or_else(|| stderr(&output))?;
-            let report = crate::json(&output);
+            let report = json(&output);
             let text = |it: &Value| it.as_str().unwrap().to_owned();
             let end = |it: &Value| (text(&it["name"]), text(&it["end_offset"]).parse().unwrap());
             let ends = report["logs"].as_array().unwrap().iter().map(end);

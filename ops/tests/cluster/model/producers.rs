@@ -16,12 +16,12 @@ use kafka_protocol::messages::{
     ProduceRequest, TxnOffsetCommitRequest,
 };
 use kafka_protocol::protocol::Request;
+use ringwood_testing::kafka::{self, text};
 
 use super::data::{Record, Shape, compress, pick};
 use super::kafka::{Connection, partition_of};
 use super::reference::{Batch, Transaction};
 use super::{Era, LOGS, World};
-use crate::kafka::raw::{self, text};
 
 /// The group whose offsets are sent in transactions.
 const GROUP: &str = "in-transactions";
@@ -182,15 +182,15 @@ impl<'a> Producer<'a> {
                     timestamp: batch.timestamp(at),
                     key: Some(it.key()),
                     value: it.value(),
-                    ..raw::record("")
+                    ..kafka::record("")
                 });
-        let encoded = compress(&raw::encode(&Vec::from_iter(records)), codec);
+        let encoded = compress(&kafka::encode(&Vec::from_iter(records)), codec);
         *sequence += batch.records.len() as i32;
         if codec > 0 {
             world.reference().set_compressed_size(&batch, encoded.len());
         }
         let (topic, partition) = partition_of(log);
-        let mut request = raw::produce(topic, partition, raw::record(""))
+        let mut request = kafka::produce(topic, partition, kafka::record(""))
             .with_transactional_id(self.transactional_id.as_deref().map(text));
         request.topic_data[0].partition_data[0].records = Some(encoded);
         let version = if self.uses_890 { 12 } else { 9 };

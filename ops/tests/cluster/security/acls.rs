@@ -10,10 +10,10 @@ use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest};
 use ringwood_core::catalog::access::acl::{Kind, Operation};
+use ringwood_testing::kafka::{Raw, text};
 
 use super::kafka_grants::new;
 use super::logins::{begin_login, end_login};
-use crate::kafka::raw::{Raw, text};
 
 const ANY: i8 = 1;
 const LITERAL: i8 = 3;

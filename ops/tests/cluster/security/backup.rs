@@ -1,7 +1,8 @@
 //! Backups of a cluster that requires TLS.
 
+use ringwood_testing::unused_address;
+
 use super::{issue_node, secure_fleet, serve};
-use crate::nodes::unused_address;
 
 #[test]
 fn only_administrators_take_backups_and_grants_apply_after_a_restore() {

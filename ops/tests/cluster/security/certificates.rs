@@ -6,13 +6,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair, date_time_ymd};
+use ringwood_testing::{Fleet, command, eventually, skip, succeed};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ServerConfig, ServerConnection};
 
 use super::{await_log, issue_node, log_of, secure_fleet, serve};
-use crate::fleet::Fleet;
-use crate::nodes::{command, eventually, succeed};
 
 /// Writes `certs/expired-UNIT.crt` and its key: a certificate for `n1` that expired in 2021.
 fn issue_expired(fleet: &Fleet, unit: &str) {
@@ -193,7 +192,7 @@ fn a_running_node_changes_its_ca_and_survives_broken_files() {
 #[test]
 fn files_from_openssl_work() {
     if command("openssl", "version").output().is_err() {
-        return crate::skip("needs openssl");
+        return skip("needs openssl");
     }
     let mut fleet = Fleet::init(1, "--logs a");
     let script = r#"set -e

@@ -10,10 +10,12 @@ use ringwood_core::frame::message::Message;
 use ringwood_core::frame::v2::DENIED;
 use ringwood_net::client::{AppendError, Batch, FetchError, Ticket, TransactionStep};
 use ringwood_net::config::Identity;
+use ringwood_testing::{
+    Dev, Served, command, current, eventually, feed, next_line, stderr, succeed, tempdir,
+};
+use rustix::process::Signal;
 
 use super::{Raw, secure_fleet, serve};
-use crate::nodes::{command, eventually, succeed};
-use crate::{Dev, Served, Signal, feed, next_line, stderr, tempdir};
 
 #[test]
 fn dev_prints_exports_that_work_and_stays_secure() {
@@ -30,10 +32,7 @@ fn dev_prints_exports_that_work_and_stays_secure() {
         let script = exports.join("\n") + "\necho hello | $0 append log-0 >&2 && $0 read log-0";
         expected += "hello\n";
         assert_eq!(
-            succeed(
-                command("sh", "-c").args([&script, crate::nodes::CURRENT]),
-                ""
-            ),
+            succeed(command("sh", "-c").args([&script, current()]), ""),
             expected
         );
         let plaintext = dev.run(&["status"]);

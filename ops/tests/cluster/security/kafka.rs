@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use ringwood_testing::{command, eventually, feed, stderr, succeed, unused_address};
+
 use super::{await_log, log_of, secure_fleet};
 use crate::kafka::python::has_clients;
-use crate::nodes::{command, eventually, succeed, unused_address};
-use crate::{feed, stderr};
 
 const PASSWORD: &str = "correct-horse";
 

@@ -3,10 +3,10 @@
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::Request;
+use ringwood_testing::kafka::{Raw, create_topic, fetch, produce, record, text};
+use ringwood_testing::{eventually, unused_address};
 
 use super::{await_log, secure_fleet, serve};
-use crate::kafka::raw::{Raw, create_topic, fetch, produce, record, text};
-use crate::nodes::{eventually, unused_address};
 
 const EVERYONE: &str = "other reader appender owner admin";
 const MEMBERS: &str = "reader appender owner admin";

@@ -6,13 +6,12 @@ use ringwood_core::frame::client::StatusRequest;
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::message::Message;
 use ringwood_net::config::Identity;
+use ringwood_testing::kafka::Raw as Stream;
+use ringwood_testing::{Fleet, eventually, unused_address};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::{Raw, await_log, issue_node, secure_fleet, serve};
-use crate::fleet::Fleet;
-use crate::kafka::raw::Raw as Stream;
-use crate::nodes::{eventually, unused_address};
 
 /// Writes `NAME.crt` for the existing key, valid from and until these days relative to today.
 fn reissue(fleet: &Fleet, name: &str, mut params: rcgen::CertificateParams, days: [i64; 2]) {

@@ -7,14 +7,12 @@ use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::{
     MetadataRequest, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
 };
+use ringwood_testing::http::scrape;
+use ringwood_testing::kafka::{Raw, text};
+use ringwood_testing::{Fleet, command, eventually, feed, stderr, unused_address};
 
 use super::{await_log, log_of, secure_fleet, serve};
-use crate::fleet::Fleet;
 use crate::kafka::python::has_clients;
-use crate::kafka::raw::{Raw, text};
-use crate::nodes::{command, eventually, unused_address};
-use crate::web::scrape;
-use crate::{feed, stderr};
 
 const PASSWORD: &str = "correct-horse";
 

@@ -5,9 +5,10 @@
 use std::io::BufReader;
 use std::process::{Command, Stdio};
 
-use crate::fleet::Fleet;
-use crate::nodes::{CURRENT, command, eventually, skip_journal_fill, start, succeed};
-use crate::{Served, feed, next_line};
+use ringwood_testing::{
+    Fleet, Served, command, current, eventually, feed, next_line, skip, skip_journal_fill, start,
+    succeed,
+};
 
 const MANIFEST: &str = include_str!("../../../deploy/kubernetes.yaml");
 
@@ -55,8 +56,9 @@ fn clients_inside_and_behind_address_translation_get_addresses_that_they_reach()
         .arg("ip link && nft list tables && kcat -V")
         .output();
     if !tools.is_ok_and(|it| it.status.success()) {
-        return crate::skip("needs root, iproute2, nftables and kcat");
+        return skip("needs root, iproute2, nftables and kcat");
     }
+    let binary = current();
     let fleet = Fleet::init(0, "");
     let (gateway, outside, hosts) = (Host::new(), Host::new(), [Host::new(), Host::new()]);
     let script = format!(
@@ -93,13 +95,13 @@ fn clients_inside_and_behind_address_translation_get_addresses_that_they_reach()
         fleet.run(&format!("cert issue --node n{n} --host {own},{public}"));
         skip_journal_fill(&fleet.dir(&format!("n{n}")));
         let serve = format!(
-            "{CURRENT} serve n{n} --spin never --no-balance --tls-cert certs/n{n}.crt --kafka-advertise {own} \
+            "{binary} serve n{n} --spin never --no-balance --tls-cert certs/n{n}.crt --kafka-advertise {own} \
              --kafka-initial-rebalance-delay 0 --kafka-listener-logins default=plaintext,outside=plain"
         );
         nodes.push(start(host.command(&fleet, &serve).envs(variables(&public))));
     }
     let admin = |args: &str| {
-        let line = format!("{CURRENT} --endpoints 10.74.2.1 --tls-cert certs/admin.crt {args}");
+        let line = format!("{binary} --endpoints 10.74.2.1 --tls-cert certs/admin.crt {args}");
         gateway.command(&fleet, &line)
     };
     eventually("the cluster is healthy", || {

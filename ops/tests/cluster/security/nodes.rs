@@ -8,10 +8,11 @@ use ringwood_core::frame::Lane;
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::message::Message;
 use ringwood_net::config::Identity;
+use ringwood_testing::{
+    Fleet, current, eventually, skip, skip_journal_fill, start, unused_address,
+};
 
 use super::{Raw, await_log, issue_node, log_of, secure_fleet, serve};
-use crate::fleet::Fleet;
-use crate::nodes::{eventually, unused_address};
 
 #[test]
 fn peers_must_hold_their_own_certificate_and_joining_needs_one() {
@@ -112,29 +113,29 @@ fn a_plaintext_cluster_moves_to_tls_under_load() {
 #[test]
 fn plaintext_beyond_loopback_gets_a_warning() {
     // The nodes listen on all addresses only inside a network namespace of their own.
-    if !crate::nodes::command("unshare", "-rn true")
+    if !ringwood_testing::command("unshare", "-rn true")
         .status()
         .is_ok_and(|it| it.success())
     {
-        return crate::skip("needs unshare and user namespaces");
+        return skip("needs unshare and user namespaces");
     }
     let fleet = Fleet::init(1, "--logs a");
     fleet.run("cert init");
     issue_node(&fleet, "n1");
-    crate::nodes::skip_journal_fill(&fleet.dir("n1"));
+    skip_journal_fill(&fleet.dir("n1"));
     for (args, warns) in [
         ("", true),
         ("--tls-cert certs/n1.crt --tls-mode prefer", true),
         ("--tls-cert certs/n1.crt", false),
     ] {
-        let mut command = crate::nodes::command("unshare", "-rn");
+        let mut command = ringwood_testing::command("unshare", "-rn");
         command
-            .arg(crate::nodes::CURRENT)
+            .arg(current())
             .args(format!("serve n1 --listen 0.0.0.0:0 {args}").split_whitespace());
         command
             .current_dir(fleet.dir(""))
             .stderr(fs::File::create(fleet.dir("n1.log")).unwrap());
-        crate::nodes::start(&mut command).end();
+        start(&mut command).end();
         assert_eq!(
             log_of(&fleet, "n1").contains("accepts plaintext, so anyone"),
             warns,

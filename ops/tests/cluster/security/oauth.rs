@@ -11,6 +11,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use kafka_protocol::messages::{AlterClientQuotasRequest, FetchRequest, SaslAuthenticateResponse};
+use ringwood_testing::http::scrape;
+use ringwood_testing::kafka::{Raw, fetch, produce, record};
+use ringwood_testing::{Fleet, Served, command, eventually, feed, skip, succeed, unused_address};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -19,13 +22,8 @@ use serde_json::{Value, json};
 use super::acls::quota;
 use super::logins::{begin_login, end_login, is_served, shake_hands};
 use super::{await_log, issue_node, log_of, serve};
-use crate::fleet::Fleet;
 use crate::kafka::clients::{built, source};
 use crate::kafka::python::has_clients;
-use crate::kafka::raw::{Raw, fetch, produce, record};
-use crate::nodes::{command, eventually, succeed, unused_address};
-use crate::web::scrape;
-use crate::{Served, feed};
 
 /// Of the tokens that real clients get, in seconds.
 const LIFETIME: u64 = 10;
@@ -144,7 +142,7 @@ struct Setup {
 impl Setup {
     fn start() -> Option<Self> {
         if command("openssl", "version").output().is_err() {
-            crate::skip("needs openssl");
+            skip("needs openssl");
             return None;
         }
         let mut fleet = Fleet::init(1, "--logs app-0 --shards 2");

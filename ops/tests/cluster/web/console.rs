@@ -1,11 +1,12 @@
 //! The console's detail pages. `secure.rs` tests their grants.
 
 use ringwood_net::client::{Batch, Ticket, TransactionStep};
+use ringwood_testing::http::{get, get_json, send};
+use ringwood_testing::{current, eventually, succeed};
 use serde_json::{Value, json};
 
+use super::Cluster;
 use super::pages::browser;
-use super::{Cluster, get, get_json, send};
-use crate::nodes::{CURRENT, eventually, succeed};
 
 /// The offsets of a page's records.
 fn offsets(page: &Value) -> Vec<u64> {
@@ -30,7 +31,7 @@ fn the_detail_pages_show_topics_records_groups_and_leases() {
     fleet.feed("append __kafka_groups", &record.to_string());
     let mut command = browser(&http[0]);
     command
-        .arg(CURRENT)
+        .arg(current())
         .env("RINGWOOD_ENDPOINTS", fleet.endpoints().join(","));
     succeed(&mut command, "");
 }

@@ -2,11 +2,11 @@
 
 use std::io::{BufRead, Read};
 
+use ringwood_testing::http::{connect, get, get_json, scrape, send};
+use ringwood_testing::{Dev, command, current, eventually, feed, stderr, tempdir};
 use serde_json::{Value, json};
 
-use super::{Cluster, connect, get, get_json, scrape, send, start_simulator};
-use crate::nodes::{CURRENT, command, eventually};
-use crate::{Dev, feed, stderr, tempdir};
+use super::{Cluster, start_simulator};
 
 #[test]
 fn metrics_and_probes_follow_a_failover_and_a_lost_quorum() {
@@ -130,7 +130,7 @@ fn dev_serves_a_read_only_page_that_refuses_other_sites() {
         format!("serve nowhere --http {address}"),
         format!("sim --web {address}"),
     ] {
-        let output = feed(&mut command(CURRENT, &args), b"");
+        let output = feed(&mut command(current(), &args), b"");
         assert_eq!(output.status.code(), Some(5));
         assert!(
             stderr(&output).contains("Address already in use"),

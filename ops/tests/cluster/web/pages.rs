@@ -2,14 +2,16 @@
 
 use std::process::Command;
 
-use super::{Cluster, scrape, source, start_simulator, tool};
-use crate::nodes::{CURRENT, eventually, succeed};
+use ringwood_testing::http::scrape;
+use ringwood_testing::{current, eventually, skip, succeed};
+
+use super::{Cluster, source, start_simulator, tool};
 
 /// The command that runs a script against a listener, given by its address or its URL.
 pub(super) fn browser(script: &str) -> Option<impl FnOnce(&str) -> Command> {
     let (node, chromium) = (tool("node")?, tool("chromium")?);
     if !source("tests/web/node_modules/playwright-core").exists() {
-        crate::skip("needs 'npm ci' in ops/tests/web");
+        skip("needs 'npm ci' in ops/tests/web");
         return None;
     }
     Some(move |address: &str| {
@@ -42,7 +44,7 @@ fn the_live_page_shows_load_an_operation_a_failover_and_lost_contact() {
         .values()
         .map(|it| it.0.id().to_string());
     command
-        .arg(CURRENT)
+        .arg(current())
         .args(pids)
         .env("RINGWOOD_ENDPOINTS", cluster.fleet.endpoints().join(","));
     succeed(&mut command, "");

@@ -3,11 +3,11 @@
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
+use ringwood_testing::http::{get, get_json, scrape, send};
+use ringwood_testing::{Served, eventually, succeed, tempdir, unused_address};
 use serde_json::{Value, json};
 
-use super::{Cluster, get, get_json, scrape, send, source, tool};
-use crate::nodes::{eventually, succeed, unused_address};
-use crate::{Served, tempdir};
+use super::{Cluster, source, tool};
 
 /// A Kafka client may choose any group name.
 const GROUP: &str = "<b>\"bill\\ing\"\n} 1";

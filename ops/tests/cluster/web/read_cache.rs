@@ -1,8 +1,7 @@
 //! The read cache of a real node, as its metrics show it.
 
-use super::scrape;
-use crate::fleet::Fleet;
-use crate::nodes::{eventually, unused_address};
+use ringwood_testing::http::scrape;
+use ringwood_testing::{Fleet, eventually, unused_address};
 
 #[test]
 fn four_readers_cause_one_disk_read_and_a_deletion_frees_it() {

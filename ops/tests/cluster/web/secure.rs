@@ -3,12 +3,12 @@
 use std::io::BufRead;
 use std::process::Command;
 
+use ringwood_testing::http::get;
+use ringwood_testing::{Dev, command, current, eventually, succeed, tempdir};
 use serde_json::{Value, json};
 
 use super::pages::browser;
-use super::{get, tool};
-use crate::nodes::{CURRENT, command, eventually, succeed};
-use crate::{Dev, tempdir};
+use super::tool;
 
 #[test]
 fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
@@ -20,7 +20,7 @@ fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
     let address = &url.unwrap().replace('/', "");
     let certs = dir.path().join("certs");
     let admin = |args: &str, stdin: &str| {
-        let mut command = command(CURRENT, args);
+        let mut command = command(current(), args);
         command
             .current_dir(dir.path())
             .env("RINGWOOD_ENDPOINTS", &dev.endpoints);

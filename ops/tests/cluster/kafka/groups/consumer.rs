@@ -4,13 +4,13 @@ use std::io::{BufReader, Write};
 use std::process::Stdio;
 
 use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, ShareGroupHeartbeatRequest};
+use ringwood_testing::http::{get_json, scrape};
+use ringwood_testing::{Served, next_line};
 use serde_json::json;
 
 use super::*;
 use crate::compat::release;
 use crate::kafka::python::has_clients;
-use crate::web::scrape;
-use crate::{Served, next_line};
 
 fn join(member: &str) -> ConsumerGroupHeartbeatRequest {
     ConsumerGroupHeartbeatRequest::default()
@@ -106,7 +106,7 @@ fn tools_and_metrics_show_a_member_until_its_session_ends() {
     eventually("a group is rebalancing", || {
         scrape(&http).get("consumer_groups_rebalancing") == Some(&1.0)
     });
-    let page = crate::web::get_json(&http, "/api/group?name=g");
+    let page = get_json(&http, "/api/group?name=g");
     assert_eq!(page["state"], "Reconciling");
     assert_eq!(page["partitions"]["rows"][0]["host"], "127.0.0.1");
 
@@ -130,7 +130,7 @@ fn refusals_are_logged_and_release_0_1_2_sees_the_members() {
         unused_address(),
     );
     fleet.kill("n1");
-    fleet.binary = CURRENT.into();
+    fleet.binary = current().into();
     let log = fleet.dir("server.log");
     let mut serve = fleet.command(&format!("serve n1 --spin never --kafka {broker}"));
     let serve = serve

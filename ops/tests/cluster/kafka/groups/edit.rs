@@ -1,11 +1,11 @@
 //! `consumer seek` and `consumer delete`.
 
+use ringwood_testing::eventually;
+use ringwood_testing::kafka::member::Member;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::client::Member;
 use super::{Brokers, NO_DELAY, await_coordinator, start};
-use crate::nodes::eventually;
 
 #[test]
 fn only_a_group_without_members_is_changed_and_the_others_go_on() {

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::messages::{FindCoordinatorRequest, HeartbeatRequest};
+use ringwood_testing::http::scrape;
 use rustix::process::Signal;
 
 use super::*;
-use crate::web::scrape;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -35,7 +35,7 @@ fn init(binary: &str) -> Brokers {
 
 #[test]
 fn the_coordinator_follows_the_leader_of_its_log_and_has_read_the_groups_before() {
-    let (mut brokers, mut http) = (init(CURRENT), BTreeMap::new());
+    let (mut brokers, mut http) = (init(current()), BTreeMap::new());
     for name in NAMES {
         let address = http.entry(name.to_owned()).or_insert_with(unused_address);
         brokers.serve_args = format!("{NO_DELAY} --http {address}");
@@ -87,7 +87,7 @@ fn the_coordinator_follows_the_leader_of_its_log_and_has_read_the_groups_before(
 
 #[test]
 fn a_replaced_coordinator_that_is_still_alive_gives_no_stale_answer() {
-    let mut brokers = init(CURRENT);
+    let mut brokers = init(current());
     NAMES.iter().for_each(|name| brokers.serve(name));
     let old = await_coordinator(&brokers, |_| true);
     let mut member = Member::new(brokers.connect(&old), "g", None);
@@ -148,7 +148,7 @@ fn a_coordinator_of_release_0_1_2_keeps_its_role_until_it_stops() {
         let found = all.find(|it| it["name"] == "kafka/coordinator");
         found.unwrap()["token"].clone()
     };
-    brokers.fleet.binary = CURRENT.into();
+    brokers.fleet.binary = current().into();
     let (new, token) = (other_than(&old), holders(&brokers));
     upgrade(&mut brokers, new);
     move_log(&brokers, new);

@@ -2,10 +2,10 @@
 
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{FetchRequest, InitProducerIdRequest, ListOffsetsRequest};
+use ringwood_testing::http::scrape;
+use ringwood_testing::kafka::{commits, fetch, record, records};
 
 use super::*;
-use crate::kafka::raw::{commits, fetch, record, records};
-use crate::web::scrape;
 
 const TOPIC: &str = "__consumer_offsets";
 

@@ -8,12 +8,11 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
 };
 use kafka_protocol::messages::{MetadataRequest, OffsetForLeaderEpochRequest};
 use kafka_protocol::records::Record;
+use ringwood_testing::kafka::member::{Member, result};
+use ringwood_testing::kafka::{Raw, fetch, record, records, text};
+use ringwood_testing::{Fleet, eventually, tempdir, unused_address};
 
-use super::client::{Member, result};
-use crate::fleet::Fleet;
 use crate::kafka::Brokers;
-use crate::kafka::raw::{Raw, fetch, record, records, text};
-use crate::nodes::{eventually, unused_address};
 
 /// The epochs of the first two records in `t`, for a consumer that knows this one.
 fn read(raw: &mut Raw, epoch: i32) -> Result<Vec<i32>, Code> {
@@ -63,7 +62,7 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
     let mut member = Member::new(brokers.connect("n1"), "g", None);
     member.join_and_sync("all");
     member.commit(8, "t", 1).unwrap();
-    let location = crate::tempdir();
+    let location = tempdir();
     let location = location.path().to_str().unwrap();
     brokers.fleet.run(&format!("backup create {location}"));
     let old_epochs = read(&mut raw, leader_epoch(&brokers));

@@ -3,17 +3,18 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 
+use ringwood_testing::{
+    Fleet, HANG_TIMEOUT, eventually, feed, stderr, succeed, tempdir, unused_address,
+};
+
 use super::{Brokers, LONG_TIMEOUT_MS, Producer};
 use crate::backup::s3::Mock;
-use crate::fleet::Fleet;
-use crate::nodes::{eventually, succeed, unused_address};
-use crate::{HANG_TIMEOUT, feed, stderr};
 
 #[test]
 fn a_restored_transaction_is_in_all_its_partitions_and_offsets_or_in_none() {
     let mut brokers = Brokers::start(1, "");
     brokers.connect("n1").create("t", 3, 1, &[]);
-    let (location, is_done) = (crate::tempdir(), AtomicBool::new(false));
+    let (location, is_done) = (tempdir(), AtomicBool::new(false));
     let location = location.path().to_str().unwrap();
     let outputs = std::thread::scope(|scope| {
         scope.spawn(|| {

@@ -141,7 +141,7 @@ fn the_feature_waits_for_the_upgrade_of_the_cluster() {
         Vec::from_iter(all.map(|it| format!("{}={}", it.name, it.max_version_level)))
     };
     restart(&mut brokers, &released);
-    restart(&mut brokers, CURRENT);
+    restart(&mut brokers, current());
     assert!(features(&brokers).is_empty());
     let mut producer = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
     producer.begin(&brokers, "kept", 1);
@@ -149,7 +149,7 @@ fn the_feature_waits_for_the_upgrade_of_the_cluster() {
 
     restart(&mut brokers, &released);
     producer.begin(&brokers, "open", 2);
-    restart(&mut brokers, CURRENT);
+    restart(&mut brokers, current());
     brokers.fleet.run("cluster upgrade --yes");
     eventually("the feature is announced", || {
         features(&brokers).contains(&"transaction.version=2".into())

@@ -1,9 +1,10 @@
 //! What the metrics show of requests, a transaction and a backup.
 
+use ringwood_testing::http::scrape;
+use ringwood_testing::kafka::{fetch, record};
+use ringwood_testing::{eventually, unused_address};
+
 use super::{Brokers, LONG_TIMEOUT_MS, Producer, init_request};
-use crate::kafka::raw::{fetch, record};
-use crate::nodes::{eventually, unused_address};
-use crate::web::scrape;
 
 #[test]
 fn metrics_show_requests_the_oldest_transaction_and_the_last_backup() {

@@ -3,10 +3,10 @@
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::ListOffsetsRequest;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use ringwood_testing::eventually;
+use ringwood_testing::kafka::{create_topic, fetch, record, records, text};
 
 use super::{Brokers, LONG_TIMEOUT_MS, Producer};
-use crate::kafka::raw::{create_topic, fetch, record, records, text};
-use crate::nodes::eventually;
 use crate::tiering::{Outage, await_eviction};
 
 #[test]

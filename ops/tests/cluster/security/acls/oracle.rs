@@ -14,6 +14,8 @@ use kafka_protocol::messages::describe_user_scram_credentials_request::UserName;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::Request;
 use ringwood_core::catalog::access::acl::CLUSTER_NAME;
+use ringwood_testing::kafka::{Raw, text};
+use ringwood_testing::{eventually, tempdir, unused_address};
 
 use super::probes::{Prober, Results, commit, init, values};
 use super::{
@@ -22,8 +24,6 @@ use super::{
 };
 use crate::kafka::clients::{built, source};
 use crate::kafka::oracle::{is_rewriting, start_apache_kafka_with};
-use crate::kafka::raw::{Raw, text};
-use crate::nodes::{eventually, unused_address};
 use crate::security::secure_fleet;
 
 const RECORDED_SET_COUNT: usize = 26;
@@ -330,7 +330,7 @@ fn every_verdict_is_that_of_a_running_kafka() {
          listener.name.plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required \
          username=admin password={PASSWORD} user_admin={PASSWORD} user_bob={PASSWORD};"
     );
-    let dir = crate::tempdir();
+    let dir = tempdir();
     let (kafka, address) = start_apache_kafka_with(&jars, dir.path(), &settings);
     let expected = run(LIVE_SET_COUNT, |user| {
         log_in(Raw::connect(&address), user).unwrap()

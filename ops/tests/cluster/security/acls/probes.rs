@@ -5,9 +5,9 @@ use std::fmt::Debug;
 
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::Request;
+use ringwood_testing::kafka::{Raw, create_topic, fetch, produce, record, text};
 
 use super::{Kind, Operation, acl, deletion, new, password, quota};
-use crate::kafka::raw::{Raw, create_topic, fetch, produce, record, text};
 
 /// The results of each probe, in order.
 pub(super) type Results = BTreeMap<String, Vec<String>>;

@@ -12,15 +12,14 @@ use kafka_protocol::messages::{
     DeleteGroupsRequest, DeleteRecordsRequest, IncrementalAlterConfigsRequest, MetadataRequest,
 };
 use ringwood_core::catalog::access::acl::CLUSTER_NAME;
+use ringwood_testing::kafka::{Raw, record, text};
+use ringwood_testing::{Fleet, eventually, feed, succeed, unused_address};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{Kind, Operation, PASSWORD, acl, create, deletion, log_in, new, password, quota};
-use crate::fleet::Fleet;
 use crate::kafka::clients::built;
 use crate::kafka::oracle::java;
-use crate::kafka::raw::{Raw, record, text};
-use crate::nodes::{eventually, succeed, unused_address};
 use crate::security::lifecycle::get;
 use crate::security::logins::is_served;
 use crate::security::{await_log, log_of, secure_fleet, serve};
@@ -213,7 +212,7 @@ fn a_restarted_node_admits_nobody_from_its_old_catalog() {
                     }
                     let mut code = None;
                     eventually("the command is served or denied", || {
-                        code = crate::feed(&mut fleet.command(&read), b"").status.code();
+                        code = feed(&mut fleet.command(&read), b"").status.code();
                         matches!(code, Some(0 | 8))
                     });
                     code == Some(0)

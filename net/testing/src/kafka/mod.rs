@@ -1,5 +1,7 @@
 //! A blocking Kafka client that sends requests exactly as a test builds them.
 
+pub mod member;
+
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -20,19 +22,19 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, Str
 use kafka_protocol::records::{
     Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::HANG_TIMEOUT;
+use crate::wait::HANG_TIMEOUT;
 
 trait Stream: Read + Write + Send {}
 impl<T: Read + Write + Send> Stream for T {}
 
-pub(crate) struct Raw(Box<dyn Stream>);
+pub struct Raw(Box<dyn Stream>);
 
 /// A string field of a request.
-pub(crate) fn text<T: From<StrBytes>>(text: &str) -> T {
+pub fn text<T: From<StrBytes>>(text: &str) -> T {
     StrBytes::from_string(text.to_owned()).into()
 }
 
@@ -44,12 +46,12 @@ fn open(address: &str) -> TcpStream {
 }
 
 impl Raw {
-    pub(crate) fn connect(address: &str) -> Self {
+    pub fn connect(address: &str) -> Self {
         Self(Box::new(open(address)))
     }
 
     /// For a broker that may be down or paused. `timeout` applies to each read and write.
-    pub(crate) fn try_connect(address: &str, timeout: Duration) -> io::Result<Self> {
+    pub fn try_connect(address: &str, timeout: Duration) -> io::Result<Self> {
         let stream = TcpStream::connect_timeout(&address.parse().unwrap(), timeout)?;
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))?;
@@ -58,7 +60,7 @@ impl Raw {
     }
 
     /// Connects with the certificate of `user` in the folder `certs`.
-    pub(crate) fn connect_as(address: &str, certs: &Path, user: &str) -> Self {
+    pub fn connect_as(address: &str, certs: &Path, user: &str) -> Self {
         let certificate = |name| CertificateDer::from_pem_file(certs.join(format!("{name}.crt")));
         let key = PrivateKeyDer::from_pem_file(certs.join(format!("{user}.key"))).unwrap();
         let mut roots = RootCertStore::empty();
@@ -77,19 +79,19 @@ impl Raw {
     }
 
     #[track_caller]
-    pub(crate) fn call<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
+    pub fn call<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
         self.send(version, request);
         self.receive::<R>(version).expect("a reply")
     }
 
-    pub(crate) fn send<R: Request>(&mut self, version: i16, request: &R) {
+    pub fn send<R: Request>(&mut self, version: i16, request: &R) {
         let mut body = Vec::new();
         request.encode(&mut body, version).unwrap();
         self.send_body::<R>(version, &body);
     }
 
     #[track_caller]
-    pub(crate) fn create(
+    pub fn create(
         &mut self,
         name: &str,
         partitions: i32,
@@ -105,7 +107,7 @@ impl Raw {
     }
 
     #[track_caller]
-    pub(crate) fn produce(
+    pub fn produce(
         &mut self,
         topic: &str,
         partition: i32,
@@ -117,13 +119,13 @@ impl Raw {
 
     /// The reply to a [`produce`] request of version 9.
     #[track_caller]
-    pub(crate) fn produced(&mut self) -> PartitionProduceResponse {
+    pub fn produced(&mut self) -> PartitionProduceResponse {
         let mut response = self.receive::<ProduceRequest>(9).expect("a reply");
         response.responses[0].partition_responses.remove(0)
     }
 
     /// For versions that the protocol crate cannot encode.
-    pub(crate) fn send_body<R: Request>(&mut self, version: i16, body: &[u8]) {
+    pub fn send_body<R: Request>(&mut self, version: i16, body: &[u8]) {
         let mut frame = Vec::new();
         RequestHeader::default()
             .with_request_api_key(R::KEY)
@@ -136,12 +138,12 @@ impl Raw {
     }
 
     /// A closed connection shows at the next read.
-    pub(crate) fn write(&mut self, bytes: &[u8]) {
+    pub fn write(&mut self, bytes: &[u8]) {
         let _ = self.0.write_all(bytes);
     }
 
     /// For tests that speak HTTP on the connection.
-    pub(crate) fn read_text(&mut self, size: usize) -> String {
+    pub fn read_text(&mut self, size: usize) -> String {
         let mut bytes = vec![0; size];
         self.0.read_exact(&mut bytes).unwrap();
         String::from_utf8(bytes).unwrap()
@@ -149,12 +151,12 @@ impl Raw {
 
     /// Fails if the listener has closed the connection.
     #[track_caller]
-    pub(crate) fn receive<R: Request>(&mut self, version: i16) -> io::Result<R::Response> {
+    pub fn receive<R: Request>(&mut self, version: i16) -> io::Result<R::Response> {
         let mut body = self.receive_body::<R>(version)?;
         Ok(R::Response::decode(&mut body, version).unwrap())
     }
 
-    pub(crate) fn receive_body<R: Request>(&mut self, version: i16) -> io::Result<Bytes> {
+    pub fn receive_body<R: Request>(&mut self, version: i16) -> io::Result<Bytes> {
         let mut size = [0; 4];
         self.0.read_exact(&mut size)?;
         let mut frame = vec![0; u32::from_be_bytes(size) as usize];
@@ -165,7 +167,7 @@ impl Raw {
     }
 }
 
-pub(crate) fn create_topic(
+pub fn create_topic(
     name: &str,
     partitions: i32,
     replicas: i16,
@@ -185,7 +187,7 @@ pub(crate) fn create_topic(
 }
 
 /// A record without a producer id.
-pub(crate) fn record(value: impl Into<Bytes>) -> Record {
+pub fn record(value: impl Into<Bytes>) -> Record {
     Record {
         transactional: false,
         control: false,
@@ -204,7 +206,7 @@ pub(crate) fn record(value: impl Into<Bytes>) -> Record {
 }
 
 /// An uncompressed batch.
-pub(crate) fn encode(records: &[Record]) -> Bytes {
+pub fn encode(records: &[Record]) -> Bytes {
     let options = RecordEncodeOptions {
         version: 2,
         compression: Compression::None,
@@ -215,7 +217,7 @@ pub(crate) fn encode(records: &[Record]) -> Bytes {
 }
 
 /// A request with a batch of one record.
-pub(crate) fn produce(topic: &str, partition: i32, record: Record) -> ProduceRequest {
+pub fn produce(topic: &str, partition: i32, record: Record) -> ProduceRequest {
     let partition = PartitionProduceData::default()
         .with_index(partition)
         .with_records(Some(encode(&[record])));
@@ -229,7 +231,7 @@ pub(crate) fn produce(topic: &str, partition: i32, record: Record) -> ProduceReq
 }
 
 /// Reads partitions 0, 1, ... from these offsets, and waits until there is a record.
-pub(crate) fn fetch(topic: &str, offsets: &[i64], partition_size_max: i32) -> FetchRequest {
+pub fn fetch(topic: &str, offsets: &[i64], partition_size_max: i32) -> FetchRequest {
     let partitions = (0..).zip(offsets).map(|(index, offset)| {
         FetchPartition::default()
             .with_partition(index)
@@ -245,7 +247,7 @@ pub(crate) fn fetch(topic: &str, offsets: &[i64], partition_size_max: i32) -> Fe
         .with_topics(vec![topic])
 }
 
-pub(crate) fn records(partition: &PartitionData) -> Vec<Record> {
+pub fn records(partition: &PartitionData) -> Vec<Record> {
     let batches =
         RecordBatchDecoder::decode_all(&mut partition.records.clone().unwrap_or_default());
     batches
@@ -257,7 +259,7 @@ pub(crate) fn records(partition: &PartitionData) -> Vec<Record> {
 
 /// The group and offset of each commit among these records of `__consumer_offsets`, and the offset at
 /// which a consumer continues.
-pub(crate) fn commits(partition: &PartitionData, from: i64) -> (Vec<(String, i64)>, i64) {
+pub fn commits(partition: &PartitionData, from: i64) -> (Vec<(String, i64)>, i64) {
     let commits = records(partition).into_iter().filter_map(|it| {
         let (mut key, value) = (it.key?, it.value?);
         let (kind, size) = (key.get_i16(), key.get_u16().into());

@@ -12,7 +12,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 const SIZE: u64 = 640 << 20;
 
 /// A mounted ext4 image.
-pub(crate) struct FileSystem {
+pub struct FileSystem {
     image: PathBuf,
     mount: PathBuf,
 }
@@ -33,7 +33,7 @@ fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
 
 /// Unmounts `at`, and returns whether that worked. Retries, because the kernel closes the files of a
 /// killed node asynchronously.
-pub(crate) fn unmount(at: &Path) -> bool {
+pub fn unmount(at: &Path) -> bool {
     let at = at.display().to_string();
     let mut tries = 0..50;
     tries.any(|_| {
@@ -74,7 +74,7 @@ impl FileSystem {
 
     /// Discards all unsynced data, including ext4's own journal, and makes later requests fail.
     /// Returns an error if this machine cannot do that.
-    pub(crate) fn cut_power(&self) -> Result<(), String> {
+    pub fn cut_power(&self) -> Result<(), String> {
         // EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH.
         let script = "open(F, '<', $ARGV[0]) or die $!; $how = pack('L', 2); \
                       ioctl(F, 0x8004587d, $how) or die $!";
@@ -82,7 +82,7 @@ impl FileSystem {
     }
 
     /// Remounts the file system after `cut_power`. All its files must be closed.
-    pub(crate) fn restore_power(&self) {
+    pub fn restore_power(&self) {
         // A new mount namespace copies all mounts. While it lasts, `mount` returns the shut-down file system.
         for _ in 0..300 {
             self.unmount();
@@ -101,14 +101,14 @@ impl FileSystem {
 
     /// Blocks all writes until the result is dropped. A node cannot stop while its file system is
     /// frozen, so declare the result after the node.
-    pub(crate) fn freeze(&self) -> Frozen {
+    pub fn freeze(&self) -> Frozen {
         let at = self.mount.display().to_string();
         run("fsfreeze", &["-f", &at]).unwrap();
         Frozen(at)
     }
 
     /// Uses up all free space, and returns the file that holds it.
-    pub(crate) fn fill(&self) -> PathBuf {
+    pub fn fill(&self) -> PathBuf {
         let path = self.mount.join("filling");
         let file = std::fs::File::options()
             .create(true)
@@ -135,7 +135,7 @@ impl Drop for FileSystem {
 }
 
 /// The mount point of a frozen file system.
-pub(crate) struct Frozen(String);
+pub struct Frozen(String);
 
 impl Drop for Frozen {
     fn drop(&mut self) {
@@ -144,11 +144,11 @@ impl Drop for Frozen {
 }
 
 /// Mounts one file system per node. Skips the test and returns `None` if this machine cannot.
-pub(crate) fn file_systems(dir: &Path, count: usize) -> Option<Vec<FileSystem>> {
+pub fn file_systems(dir: &Path, count: usize) -> Option<Vec<FileSystem>> {
     file_systems_of_size(dir, count, SIZE)
 }
 
-pub(crate) fn file_systems_of_size(dir: &Path, count: usize, size: u64) -> Option<Vec<FileSystem>> {
+pub fn file_systems_of_size(dir: &Path, count: usize, size: u64) -> Option<Vec<FileSystem>> {
     let made = (1..=count).map(|number| FileSystem::make(dir, number, size));
     match made.collect() {
         Ok(file_systems) => Some(file_systems),

@@ -14,28 +14,30 @@ use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::nodes::{
-    CURRENT, Nodes, command, eventually, skip_journal_fill, start, succeed, unused_address,
-};
-use crate::{HANG_TIMEOUT, Served, feed, pid_of, stderr, tempdir};
+use crate::address::unused_address;
+use crate::environment::{current, tempdir};
+use crate::journal::skip_journal_fill;
+use crate::nodes::Nodes;
+use crate::process::{Served, command, feed, json, pid_of, start, stderr, succeed};
+use crate::wait::{HANG_TIMEOUT, eventually};
 
-pub(crate) struct Fleet {
-    pub(crate) running: BTreeMap<String, Served>,
-    pub(crate) addresses: BTreeMap<String, String>,
+pub struct Fleet {
+    pub running: BTreeMap<String, Served>,
+    pub addresses: BTreeMap<String, String>,
     /// The user in `certs` as whom clients connect; `None` for plaintext.
-    pub(crate) tls: Option<String>,
+    pub tls: Option<String>,
     /// It runs the nodes and the commands.
-    pub(crate) binary: String,
+    pub binary: String,
     home: TempDir,
 }
 
 impl Fleet {
     /// Initialises and starts the nodes `n1`, `n2`, ...
-    pub(crate) fn start(count: usize, init_args: &str) -> Self {
-        Self::start_with(CURRENT, count, init_args)
+    pub fn start(count: usize, init_args: &str) -> Self {
+        Self::start_with(current(), count, init_args)
     }
 
-    pub(crate) fn start_with(binary: &str, count: usize, init_args: &str) -> Self {
+    pub fn start_with(binary: &str, count: usize, init_args: &str) -> Self {
         let home = tempdir();
         let nodes = Nodes::init(binary, home.path(), count, init_args);
         let names = (1..).map(|number| format!("n{number}"));
@@ -47,17 +49,17 @@ impl Fleet {
             running,
             addresses: names.zip(nodes.addresses).collect(),
             tls: None,
-            binary: CURRENT.into(),
+            binary: current().into(),
             home,
         }
     }
 
     /// Like `start`, but starts no node.
-    pub(crate) fn init(count: usize, init_args: &str) -> Self {
-        Self::init_with(CURRENT, count, init_args)
+    pub fn init(count: usize, init_args: &str) -> Self {
+        Self::init_with(current(), count, init_args)
     }
 
-    pub(crate) fn init_with(binary: &str, count: usize, init_args: &str) -> Self {
+    pub fn init_with(binary: &str, count: usize, init_args: &str) -> Self {
         let home = tempdir();
         let nodes = Nodes::init(binary, home.path(), count, init_args);
         let names = (1..).map(|number| format!("n{number}"));
@@ -71,16 +73,11 @@ impl Fleet {
     }
 
     /// Restores the nodes `n1`, `n2`, ... of a cluster that is named like all others. Starts none.
-    pub(crate) fn restore(location: &str, addresses: &[String], args: &str) -> Self {
-        Self::restore_with(CURRENT, location, addresses, args)
+    pub fn restore(location: &str, addresses: &[String], args: &str) -> Self {
+        Self::restore_with(current(), location, addresses, args)
     }
 
-    pub(crate) fn restore_with(
-        binary: &str,
-        location: &str,
-        addresses: &[String],
-        args: &str,
-    ) -> Self {
+    pub fn restore_with(binary: &str, location: &str, addresses: &[String], args: &str) -> Self {
         let names = (1..).map(|number| format!("n{number}"));
         let fleet = Self {
             running: BTreeMap::new(),
@@ -105,7 +102,7 @@ impl Fleet {
         fleet
     }
 
-    pub(crate) fn load_tls(&self, name: &str) -> Tls {
+    pub fn load_tls(&self, name: &str) -> Tls {
         let path = |file: String| self.dir("certs").join(file);
         Tls::load(
             path("ca.crt".into()),
@@ -126,11 +123,11 @@ impl Fleet {
             .fold(builder, ClientBuilder::tls)
     }
 
-    pub(crate) fn dir(&self, name: &str) -> PathBuf {
+    pub fn dir(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }
 
-    pub(crate) fn endpoints(&self) -> Vec<String> {
+    pub fn endpoints(&self) -> Vec<String> {
         self.running
             .keys()
             .map(|name| self.addresses[name].clone())
@@ -138,7 +135,7 @@ impl Fleet {
     }
 
     /// The `init` command of a joining node.
-    pub(crate) fn join_args(&self, dir: &str, name: &str, address: &str) -> String {
+    pub fn join_args(&self, dir: &str, name: &str, address: &str) -> String {
         format!(
             "init {dir} --node {name} --address {address} --join {}",
             self.endpoints().join(",")
@@ -146,7 +143,7 @@ impl Fleet {
     }
 
     /// Initialises a node that joins the cluster. A name that was used before keeps its address.
-    pub(crate) fn register(&mut self, name: &str, args: &str) {
+    pub fn register(&mut self, name: &str, args: &str) {
         let address = self
             .addresses
             .entry(name.into())
@@ -155,23 +152,23 @@ impl Fleet {
         self.run(&format!("{} {args}", self.join_args(name, name, &address)));
     }
 
-    pub(crate) fn join(&mut self, name: &str, args: &str) {
+    pub fn join(&mut self, name: &str, args: &str) {
         self.register(name, args);
         self.serve(name, "");
     }
 
-    pub(crate) fn serve(&mut self, name: &str, args: &str) {
+    pub fn serve(&mut self, name: &str, args: &str) {
         skip_journal_fill(&self.dir(name));
         let served = start(&mut self.command(&format!("serve {name} --spin never {args}")));
         self.running.insert(name.into(), served);
     }
 
-    pub(crate) fn kill(&mut self, name: &str) {
+    pub fn kill(&mut self, name: &str) {
         self.running.remove(name).unwrap();
     }
 
     /// After `STOP`, it waits for all threads: they keep serving until the signalled one is scheduled.
-    pub(crate) fn signal(&self, name: &str, signal: Signal) {
+    pub fn signal(&self, name: &str, signal: Signal) {
         let (node, started) = (&self.running[name].0, Instant::now());
         kill_process(pid_of(node), signal).unwrap();
         let is_awake = |thread: std::fs::DirEntry| {
@@ -185,13 +182,13 @@ impl Fleet {
         }
     }
 
-    pub(crate) fn destroy(&mut self, name: &str) {
+    pub fn destroy(&mut self, name: &str) {
         self.kill(name);
         std::fs::remove_dir_all(self.dir(name)).unwrap();
     }
 
     /// A command that runs in the directory that holds the nodes.
-    pub(crate) fn command(&self, args: &str) -> Command {
+    pub fn command(&self, args: &str) -> Command {
         let mut command = command(&self.binary, args);
         command.current_dir(self.home.path());
         command.envs(
@@ -206,27 +203,27 @@ impl Fleet {
     }
 
     #[track_caller]
-    pub(crate) fn run(&self, args: &str) -> String {
+    pub fn run(&self, args: &str) -> String {
         self.feed(args, "")
     }
 
     #[track_caller]
-    pub(crate) fn feed(&self, args: &str, stdin: &str) -> String {
+    pub fn feed(&self, args: &str, stdin: &str) -> String {
         succeed(&mut self.command(args), stdin)
     }
 
     /// Runs an admin command, and waits for its operation to finish.
     #[track_caller]
-    pub(crate) fn change(&self, args: &str) -> String {
+    pub fn change(&self, args: &str) -> String {
         self.run(&format!("{args} --yes --wait --timeout 120s"))
     }
 
-    pub(crate) fn succeeds(&self, args: &str) -> bool {
+    pub fn succeeds(&self, args: &str) -> bool {
         feed(&mut self.command(args), b"").status.success()
     }
 
     #[track_caller]
-    pub(crate) fn fails(&self, code: i32, args: &str, cause: &str) {
+    pub fn fails(&self, code: i32, args: &str, cause: &str) {
         let output = feed(&mut self.command(args), b"");
         assert!(
             output.status.code() == Some(code) && stderr(&output).contains(cause),
@@ -234,12 +231,12 @@ impl Fleet {
         );
     }
 
-    pub(crate) fn json(&self, args: &str) -> Value {
-        crate::json(&feed(&mut self.command(&format!("{args} -o json")), b""))
+    pub fn json(&self, args: &str) -> Value {
+        json(&feed(&mut self.command(&format!("{args} -o json")), b""))
     }
 
     /// One field of each element of a list in a JSON document.
-    pub(crate) fn column(&self, args: &str, list: &str, field: &str) -> Vec<Value> {
+    pub fn column(&self, args: &str, list: &str, field: &str) -> Vec<Value> {
         self.json(args)[list]
             .as_array()
             .unwrap()
@@ -248,12 +245,12 @@ impl Fleet {
             .collect()
     }
 
-    pub(crate) fn members(&self, field: &str) -> Vec<Value> {
+    pub fn members(&self, field: &str) -> Vec<Value> {
         self.column("member list", "members", field)
     }
 
     #[track_caller]
-    pub(crate) fn await_health(&self) {
+    pub fn await_health(&self) {
         let started = Instant::now();
         while !self.succeeds("status") {
             if started.elapsed() > HANG_TIMEOUT {
@@ -264,7 +261,7 @@ impl Fleet {
     }
 
     /// Waits until every node's gossip has found the others alive, because placement depends on that.
-    pub(crate) fn await_gossip(&self) {
+    pub fn await_gossip(&self) {
         for endpoint in self.endpoints() {
             eventually("all are alive", || {
                 self.column(
@@ -278,12 +275,12 @@ impl Fleet {
         }
     }
 
-    pub(crate) async fn client(&self) -> Client {
+    pub async fn client(&self) -> Client {
         self.builder().connect().await.unwrap()
     }
 
     /// Appends numbered records to each log, and reads them back, until `Load::finish` is called.
-    pub(crate) fn load(&self, logs: &'static [&'static str]) -> Load {
+    pub fn load(&self, logs: &'static [&'static str]) -> Load {
         let (builder, stop) = (self.builder(), Arc::new(AtomicBool::new(false)));
         let stopped = Arc::clone(&stop);
         let work = async move {
@@ -319,7 +316,7 @@ impl Fleet {
     }
 }
 
-pub(crate) struct Load {
+pub struct Load {
     logs: &'static [&'static str],
     stop: Arc<AtomicBool>,
     thread: JoinHandle<u64>,
@@ -327,7 +324,7 @@ pub(crate) struct Load {
 
 impl Load {
     /// Checks that the client saw no error, and that each log has each record once and in order.
-    pub(crate) fn finish(self, fleet: &Fleet) {
+    pub fn finish(self, fleet: &Fleet) {
         self.stop.store(true, Ordering::Relaxed);
         let expected: String = (0..self.thread.join().unwrap())
             .map(|number| format!("{number}\n"))

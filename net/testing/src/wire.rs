@@ -19,7 +19,7 @@ use ringwood_core::log::block::{blocks, write_record};
 
 /// An owned reply from the node, or the end of the connection.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub enum Answer {
     Welcome(Welcome),
     Append(AppendReply),
     Fetch(FetchReply, Found),
@@ -30,15 +30,15 @@ pub(crate) enum Answer {
 
 /// The data of a fetch reply.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub struct Found {
     /// The blocks that hold records, verbatim.
-    pub(crate) bytes: Vec<u8>,
+    pub bytes: Vec<u8>,
     /// Their records, each with its offset.
-    pub(crate) records: Vec<(u64, Vec<u8>)>,
+    pub records: Vec<(u64, Vec<u8>)>,
 }
 
 /// A blocking connection to a node.
-pub(crate) struct Wire {
+pub struct Wire {
     socket: TcpStream,
     assembler: Assembler<Vec<u8>>,
     writer: FrameWriter,
@@ -49,7 +49,7 @@ pub(crate) struct Wire {
 
 impl Wire {
     /// Connects without a handshake.
-    pub(crate) fn connect(address: &str) -> Self {
+    pub fn connect(address: &str) -> Self {
         Self::over(TcpStream::connect(address).unwrap())
     }
 
@@ -68,7 +68,7 @@ impl Wire {
     }
 
     /// Connects and completes the client handshake.
-    pub(crate) fn greet(address: &str) -> Self {
+    pub fn greet(address: &str) -> Self {
         Self::connect(address)
             .handshake()
             .expect("the node accepts the handshake")
@@ -76,7 +76,7 @@ impl Wire {
 
     /// Like `greet`, but returns `None` if the node is down or closes the connection. Waits up to
     /// 60 s for a node that is still recovering.
-    pub(crate) fn try_greet(address: &str) -> Option<Self> {
+    pub fn try_greet(address: &str) -> Option<Self> {
         let mut wire = Self::over(TcpStream::connect(address).ok()?);
         wire.set_timeout(Duration::from_secs(60));
         wire.handshake()
@@ -88,7 +88,7 @@ impl Wire {
     }
 
     /// Sends a client's hello, and returns the node's answer.
-    pub(crate) fn hello(&mut self) -> Answer {
+    pub fn hello(&mut self) -> Answer {
         self.send(&Hello {
             lane: Lane::Client.code(),
             version_min: 1,
@@ -103,46 +103,46 @@ impl Wire {
     }
 
     /// Tags all further frames with `cluster`.
-    pub(crate) fn belong_to(&mut self, cluster: ClusterId) {
+    pub fn belong_to(&mut self, cluster: ClusterId) {
         self.cluster = cluster.0.to_le_bytes();
         self.writer = FrameWriter::new(ClusterTag::of(cluster));
     }
 
     /// The cluster id from the handshake, in wire encoding.
-    pub(crate) fn cluster(&self) -> [u8; 16] {
+    pub fn cluster(&self) -> [u8; 16] {
         self.cluster
     }
 
     /// Buffers all output until `release`.
-    pub(crate) fn hold(&mut self) {
+    pub fn hold(&mut self) {
         self.held = Some(Vec::new());
     }
 
     /// Sends the buffered output in one write.
-    pub(crate) fn release(&mut self) {
+    pub fn release(&mut self) {
         let held = self.held.take().unwrap();
         self.send_bytes(&held);
     }
 
-    pub(crate) fn set_timeout(&mut self, timeout: Duration) {
+    pub fn set_timeout(&mut self, timeout: Duration) {
         self.socket.set_read_timeout(Some(timeout)).unwrap();
     }
 
     /// Whether the node neither sends anything nor closes the connection for `duration`.
-    pub(crate) fn is_silent_for(&mut self, duration: Duration) -> bool {
+    pub fn is_silent_for(&mut self, duration: Duration) -> bool {
         self.set_timeout(duration);
         let silent = self.socket.read(&mut [0; 1]);
         silent.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
     }
 
     /// Reads a frame that `receive` does not decode.
-    pub(crate) fn expect_bytes(&mut self, expected: &[u8]) {
+    pub fn expect_bytes(&mut self, expected: &[u8]) {
         let mut found = vec![0; expected.len()];
         self.socket.read_exact(&mut found).unwrap();
         assert_eq!(found, expected);
     }
 
-    pub(crate) fn send_bytes(&mut self, bytes: &[u8]) {
+    pub fn send_bytes(&mut self, bytes: &[u8]) {
         if let Some(held) = &mut self.held {
             held.extend_from_slice(bytes);
             return;
@@ -151,11 +151,11 @@ impl Wire {
         let _ = self.socket.write_all(bytes);
     }
 
-    pub(crate) fn send<B: Body>(&mut self, body: &B) {
+    pub fn send<B: Body>(&mut self, body: &B) {
         self.send_with_payload(body, &[]);
     }
 
-    pub(crate) fn send_with_payload<B: Body>(&mut self, body: &B, payload: &[u8]) {
+    pub fn send_with_payload<B: Body>(&mut self, body: &B, payload: &[u8]) {
         let mut bytes = BytesMut::new();
         let checksum = if payload.is_empty() {
             0
@@ -173,19 +173,19 @@ impl Wire {
     }
 
     /// Sends only the first `size` bytes of a frame.
-    pub(crate) fn send_part<B: Body>(&mut self, body: &B, size: usize) {
+    pub fn send_part<B: Body>(&mut self, body: &B, size: usize) {
         let whole = self.frame(body, &[]);
         self.send_bytes(&whole[..size]);
     }
 
     /// Encodes a frame without sending it.
-    pub(crate) fn frame<B: Body>(&mut self, body: &B, payload: &[u8]) -> Vec<u8> {
+    pub fn frame<B: Body>(&mut self, body: &B, payload: &[u8]) -> Vec<u8> {
         self.hold();
         self.send_with_payload(body, payload);
         self.held.take().unwrap()
     }
 
-    pub(crate) fn receive(&mut self) -> Answer {
+    pub fn receive(&mut self) -> Answer {
         loop {
             if let Some(frame) = self.assembler.next().unwrap() {
                 return match frame.message().expect("a node's frames are well-formed") {
@@ -229,7 +229,7 @@ impl Wire {
         }
     }
 
-    pub(crate) fn append(&mut self, group: u32, producer: u64, sequence: u64, records: &[&[u8]]) {
+    pub fn append(&mut self, group: u32, producer: u64, sequence: u64, records: &[&[u8]]) {
         let mut payload = BytesMut::new();
         for record in records {
             write_record(&mut payload, record);
@@ -246,7 +246,7 @@ impl Wire {
         self.send_with_payload(&append, &payload);
     }
 
-    pub(crate) fn fetch(&mut self, group: u32, from: u64, mode: ReadMode) {
+    pub fn fetch(&mut self, group: u32, from: u64, mode: ReadMode) {
         self.send(&Fetch {
             request: 7,
             from,
@@ -257,12 +257,12 @@ impl Wire {
         });
     }
 
-    pub(crate) fn status(&mut self) -> Status {
+    pub fn status(&mut self) -> Status {
         self.try_status().expect("the node replies")
     }
 
     /// Like `status`, but returns `None` if the node refuses or closes the connection.
-    pub(crate) fn try_status(&mut self) -> Option<Status> {
+    pub fn try_status(&mut self) -> Option<Status> {
         self.send(&StatusRequest { request: 1 });
         match self.receive() {
             Answer::Status(status) => Some(status),
@@ -271,7 +271,7 @@ impl Wire {
     }
 
     /// Reads until the node closes the connection, and returns the bytes as text.
-    pub(crate) fn receive_text(&mut self) -> String {
+    pub fn receive_text(&mut self) -> String {
         let mut bytes = Vec::new();
         // A connection reset after the reply also ends the read.
         let _ = self.socket.read_to_end(&mut bytes);

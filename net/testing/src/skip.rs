@@ -1,4 +1,4 @@
-//! Reports skipped tests. Other test crates include this file by `#[path]` or by a symbolic link.
+//! Reports skipped tests.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -8,7 +8,7 @@ use std::io::Write;
 /// `.ci/run` sets `RINGWOOD_ALLOWED_SKIPS` to a comma-separated list of reasons. While it is set, a
 /// reason that does not start with one of them fails the test.
 #[track_caller]
-pub(crate) fn skip(reason: impl Display) {
+pub fn skip(reason: impl Display) {
     let thread = std::thread::current();
     let test = thread.name().unwrap_or("a test");
     let reason = reason.to_string();

@@ -16,37 +16,37 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use crate::kafka::raw::{Raw, text};
-use crate::nodes::eventually;
+use super::{Raw, text};
+use crate::wait::eventually;
 
 /// In the format of the `consumer` protocol: the topic `t`.
-pub(super) const SUBSCRIPTION: &[u8] = b"\0\0\0\0\0\x01\0\x01t\xff\xff\xff\xff";
-pub(super) const LEADER_EPOCH: i32 = 5;
+pub const SUBSCRIPTION: &[u8] = b"\0\0\0\0\0\x01\0\x01t\xff\xff\xff\xff";
+pub const LEADER_EPOCH: i32 = 5;
 
-pub(super) struct Member {
-    pub(super) raw: Raw,
-    pub(super) group: &'static str,
-    pub(super) id: StrBytes,
-    pub(super) instance: Option<StrBytes>,
-    pub(super) generation: i32,
-    pub(super) subscription: Bytes,
-    pub(super) session_ms: i32,
-    pub(super) join_version: i16,
+pub struct Member {
+    pub raw: Raw,
+    pub group: &'static str,
+    pub id: StrBytes,
+    pub instance: Option<StrBytes>,
+    pub generation: i32,
+    pub subscription: Bytes,
+    pub session_ms: i32,
+    pub join_version: i16,
 }
 
-pub(super) fn result(code: i16) -> Result<(), Code> {
+pub fn result(code: i16) -> Result<(), Code> {
     Code::try_from_code(code).map_or(Ok(()), Err)
 }
 
 /// Whether the listener coordinates the groups, and has loaded them.
-pub(super) fn coordinates(raw: &mut Raw, group: &str) -> bool {
+pub fn coordinates(raw: &mut Raw, group: &str) -> bool {
     let request = HeartbeatRequest::default().with_group_id(text(group));
     result(raw.call(4, &request).error_code) == Err(Code::UnknownMemberId)
 }
 
 impl Member {
     /// Waits until the listener coordinates the groups.
-    pub(super) fn new(mut raw: Raw, group: &'static str, instance: Option<&str>) -> Self {
+    pub fn new(mut raw: Raw, group: &'static str, instance: Option<&str>) -> Self {
         eventually("the listener coordinates", || coordinates(&mut raw, group));
         Self {
             raw,
@@ -60,7 +60,7 @@ impl Member {
         }
     }
 
-    pub(super) fn send_join(&mut self) {
+    pub fn send_join(&mut self) {
         let protocol = JoinGroupRequestProtocol::default()
             .with_name(text("range"))
             .with_metadata(self.subscription.clone());
@@ -75,7 +75,7 @@ impl Member {
         self.raw.send(self.join_version, &request);
     }
 
-    pub(super) fn receive_join(&mut self) -> Result<JoinGroupResponse, Code> {
+    pub fn receive_join(&mut self) -> Result<JoinGroupResponse, Code> {
         let response = self
             .raw
             .receive::<JoinGroupRequest>(self.join_version)
@@ -85,7 +85,7 @@ impl Member {
     }
 
     /// Repeats the request if the coordinator asks for the id.
-    pub(super) fn join(&mut self) -> Result<JoinGroupResponse, Code> {
+    pub fn join(&mut self) -> Result<JoinGroupResponse, Code> {
         self.send_join();
         match self.receive_join() {
             Err(Code::MemberIdRequired) => self.join(),
@@ -94,7 +94,7 @@ impl Member {
     }
 
     /// Assigns `assignment` to the members in `joined`, and returns the member's own.
-    pub(super) fn sync(&mut self, joined: &JoinGroupResponse, assignment: &'static str) -> Bytes {
+    pub fn sync(&mut self, joined: &JoinGroupResponse, assignment: &'static str) -> Bytes {
         let assignments = joined.members.iter().map(|it| {
             SyncGroupRequestAssignment::default()
                 .with_member_id(it.member_id.clone())
@@ -111,12 +111,12 @@ impl Member {
         response.assignment
     }
 
-    pub(super) fn join_and_sync(&mut self, assignment: &'static str) -> Bytes {
+    pub fn join_and_sync(&mut self, assignment: &'static str) -> Bytes {
         let joined = self.join().unwrap();
         self.sync(&joined, assignment)
     }
 
-    pub(super) fn heartbeat(&mut self) -> Result<(), Code> {
+    pub fn heartbeat(&mut self) -> Result<(), Code> {
         let request = HeartbeatRequest::default()
             .with_group_id(text(self.group))
             .with_generation_id(self.generation)
@@ -126,7 +126,7 @@ impl Member {
     }
 
     /// Commits to partition 0.
-    pub(super) fn commit(&mut self, version: i16, topic: &str, offset: i64) -> Result<(), Code> {
+    pub fn commit(&mut self, version: i16, topic: &str, offset: i64) -> Result<(), Code> {
         let partition = OffsetCommitRequestPartition::default()
             .with_committed_offset(offset)
             .with_committed_leader_epoch(LEADER_EPOCH);
@@ -143,7 +143,7 @@ impl Member {
     }
 
     /// All of the group's offsets, as `TOPIC=OFFSET`.
-    pub(super) fn offsets(&mut self) -> Vec<String> {
+    pub fn offsets(&mut self) -> Vec<String> {
         let request = OffsetFetchRequest::default()
             .with_group_id(text(self.group))
             .with_topics(None);
@@ -153,7 +153,7 @@ impl Member {
         (topics.map(|it| format!("{}={}", it.name.0, it.partitions[0].committed_offset))).collect()
     }
 
-    pub(super) fn delete_offset(&mut self, topic: &str) -> Result<(), Code> {
+    pub fn delete_offset(&mut self, topic: &str) -> Result<(), Code> {
         let topic = OffsetDeleteRequestTopic::default()
             .with_name(text(topic))
             .with_partitions(vec![OffsetDeleteRequestPartition::default()]);

@@ -1,1 +1,0 @@
-../../net/tests/it/skip.rs

@@ -1,0 +1,39 @@
+//! The harness of all tests that run real nodes.
+//!
+//! | to | use |
+//! | --- | --- |
+//! | run `init` and `serve`, from any release | [`Nodes`] |
+//! | also change members, and use TLS | [`Fleet`] |
+//! | run `ringwood dev` | [`Dev`] |
+//! | send requests field by field | [`wire`], [`kafka`], [`http`] |
+//! | fill or freeze a disk, or cut its power | [`file_system`] |
+
+#![allow(missing_docs, reason = "only this workspace's tests use the crate")]
+
+mod address;
+mod dev;
+mod environment;
+pub mod file_system;
+mod fleet;
+pub mod http;
+mod journal;
+pub mod kafka;
+mod nodes;
+mod process;
+mod skip;
+mod wait;
+mod watchdog;
+pub mod wire;
+
+pub use address::{free_addresses, reserve_ports, unused_address};
+pub use dev::Dev;
+pub use environment::{current, setting, tempdir};
+pub use fleet::{Fleet, Load};
+pub use journal::skip_journal_fill;
+pub use nodes::Nodes;
+pub use process::{
+    Served, await_death, clear_environment, command, feed, json, next_line, pid_of, ringwood,
+    start, stderr, succeed,
+};
+pub use skip::skip;
+pub use wait::{HANG_TIMEOUT, eventually, wait_for};

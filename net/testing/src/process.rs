@@ -1,0 +1,154 @@
+//! Runs commands and reads their output.
+
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Child, ChildStdout, Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use serde_json::Value;
+
+use crate::environment::current;
+use crate::wait::{HANG_TIMEOUT, eventually};
+
+pub fn command(program: &str, args: &str) -> Command {
+    let mut command = Command::new(program);
+    clear_environment(command.args(args.split_whitespace()));
+    command
+}
+
+/// Keeps the developer's own cluster out of the tests.
+pub fn clear_environment(command: &mut Command) {
+    for name in [
+        "ENDPOINTS",
+        "CLUSTER",
+        "PROFILE",
+        "TLS_CERT",
+        "TLS_KEY",
+        "TLS_CA",
+    ] {
+        command.env_remove(format!("RINGWOOD_{name}"));
+    }
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("RINGWOOD_SERVE_") {
+            command.env_remove(name);
+        }
+    }
+}
+
+/// Starts a `serve` command and waits until it is ready.
+pub fn start(command: &mut Command) -> Served {
+    let mut served = Served(command.stdout(Stdio::piped()).spawn().unwrap());
+    let line = next_line(&mut BufReader::new(served.0.stdout.take().unwrap()));
+    assert!(line.starts_with("ready "), "{line}");
+    served
+}
+
+#[track_caller]
+pub fn succeed(command: &mut Command, stdin: &str) -> String {
+    let output = feed(command, stdin.as_bytes());
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(
+        output.status.success(),
+        "{command:?}: {}{stdout:.2000}",
+        stderr(&output)
+    );
+    stdout
+}
+
+pub fn ringwood(endpoints: &str) -> Command {
+    let mut command = Command::new(current());
+    clear_environment(&mut command);
+    if !endpoints.is_empty() {
+        command.env("RINGWOOD_ENDPOINTS", endpoints);
+    }
+    command
+}
+
+pub fn feed(command: &mut Command, stdin: &[u8]) -> Output {
+    let mut process = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut pipe = process.stdin.take().unwrap();
+    let stdin = stdin.to_vec();
+    // The command may exit before it has read all its input.
+    let feeder = std::thread::spawn(move || drop(pipe.write_all(&stdin)));
+    let output = process.wait_with_output().unwrap();
+    feeder.join().unwrap();
+    output
+}
+
+pub fn next_line(stdout: &mut BufReader<ChildStdout>) -> String {
+    let mut line = String::new();
+    stdout.read_line(&mut line).unwrap();
+    assert!(!line.is_empty(), "the process closed stdout early");
+    line.trim_end().to_string()
+}
+
+pub fn json(output: &Output) -> Value {
+    let errors = String::from_utf8_lossy(&output.stderr);
+    serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|error| panic!("{error}; stderr: {errors}"))
+}
+
+pub fn stderr(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+pub fn pid_of(process: &Child) -> Pid {
+    Pid::from_child(process)
+}
+
+/// A child process, usually `ringwood serve`. It is killed on drop.
+pub struct Served(pub Child);
+
+impl Served {
+    pub fn start(dir: &Path) -> Self {
+        let mut process = ringwood("")
+            .arg("serve")
+            .arg(dir)
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut stdout = BufReader::new(process.stdout.take().unwrap());
+        let line = next_line(&mut stdout);
+        assert!(line.starts_with("ready "), "{}: {line}", dir.display());
+        Self(process)
+    }
+
+    /// Waits for the process to exit, and returns its exit code.
+    #[track_caller]
+    pub fn await_exit(&mut self) -> Option<i32> {
+        let started = Instant::now();
+        loop {
+            if let Some(status) = self.0.try_wait().unwrap() {
+                return status.code();
+            }
+            assert!(
+                started.elapsed() < HANG_TIMEOUT,
+                "the process does not exit"
+            );
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// Sends SIGTERM, and checks that the process exits with code 0.
+    pub fn end(mut self) {
+        kill_process(pid_of(&self.0), Signal::TERM).unwrap();
+        assert_eq!(self.await_exit(), Some(0));
+    }
+}
+
+impl Drop for Served {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+pub fn await_death(pid: Pid) {
+    eventually("the process exits", || test_kill_process(pid).is_err());
+}
