@@ -3,16 +3,17 @@
 use std::io::{BufReader, Read};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Output, Stdio};
-use std::time::{Duration, Instant};
 
+use ringwood_net::Client;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::address::reserve_ports;
 use crate::environment::current;
 use crate::journal::skip_journal_fill;
+use crate::poll::{ask, check_health};
 use crate::process::{command, feed, json, next_line, pid_of, ringwood, succeed};
-use crate::wait::HANG_TIMEOUT;
+use crate::wait::wait_for_ok;
 
 /// `ringwood dev` on free ports.
 pub struct Dev {
@@ -100,22 +101,18 @@ impl Dev {
     /// Polls `status` until its exit code and document meet the condition.
     #[track_caller]
     pub fn status_when(&self, condition: impl Fn(Option<i32>, &Value) -> bool) -> Value {
-        let started = Instant::now();
-        loop {
-            let (exit, status) = self.status();
-            if condition(exit, &status) {
-                return status;
-            }
-            assert!(
-                started.elapsed() < HANG_TIMEOUT,
-                "timed out at exit code {exit:?}: {status:#}"
-            );
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        wait_for_ok("the status is as expected", || match self.status() {
+            (exit, status) if condition(exit, &status) => Ok(status),
+            (exit, status) => Err(format!("exit code {exit:?}: {status}")),
+        })
     }
 
     #[track_caller]
     pub fn await_status(&self, code: i32) -> Value {
+        if code == 0 {
+            let builder = Client::builder().endpoints(self.endpoints.split(','));
+            wait_for_ok("the cluster is healthy", || ask(&builder, check_health)?);
+        }
         self.status_when(|exit, _| exit == Some(code))
     }
 

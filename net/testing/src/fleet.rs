@@ -1,5 +1,7 @@
 //! A cluster of real processes whose members can change, and a background load for it.
 
+mod waits;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Command;
@@ -19,7 +21,7 @@ use crate::environment::{current, tempdir};
 use crate::journal::skip_journal_fill;
 use crate::nodes::Nodes;
 use crate::process::{Served, command, feed, json, pid_of, start, stderr, succeed};
-use crate::wait::{HANG_TIMEOUT, eventually};
+use crate::wait::HANG_TIMEOUT;
 
 pub struct Fleet {
     pub running: BTreeMap<String, Served>,
@@ -113,8 +115,12 @@ impl Fleet {
     }
 
     fn builder(&self) -> ClientBuilder {
+        self.builder_at(self.endpoints())
+    }
+
+    fn builder_at(&self, endpoints: Vec<String>) -> ClientBuilder {
         let builder = Client::builder()
-            .endpoints(self.endpoints())
+            .endpoints(endpoints)
             .append_timeout(HANG_TIMEOUT)
             .request_timeout(HANG_TIMEOUT);
         self.tls
@@ -247,32 +253,6 @@ impl Fleet {
 
     pub fn members(&self, field: &str) -> Vec<Value> {
         self.column("member list", "members", field)
-    }
-
-    #[track_caller]
-    pub fn await_health(&self) {
-        let started = Instant::now();
-        while !self.succeeds("status") {
-            if started.elapsed() > HANG_TIMEOUT {
-                self.run("status");
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-    }
-
-    /// Waits until every node's gossip has found the others alive, because placement depends on that.
-    pub fn await_gossip(&self) {
-        for endpoint in self.endpoints() {
-            eventually("all are alive", || {
-                self.column(
-                    &format!("member list --endpoints {endpoint}"),
-                    "members",
-                    "gossip",
-                )
-                .iter()
-                .all(|it| it == "alive")
-            });
-        }
     }
 
     pub async fn client(&self) -> Client {

@@ -2,6 +2,7 @@
 //!
 //! | to | use |
 //! | --- | --- |
+//! | run nodes in this process | [`embed`] |
 //! | run `init` and `serve`, from any release | [`Nodes`] |
 //! | also change members, and use TLS | [`Fleet`] |
 //! | run `ringwood dev` | [`Dev`] |
@@ -19,6 +20,7 @@ pub mod http;
 mod journal;
 pub mod kafka;
 mod nodes;
+mod poll;
 mod process;
 mod skip;
 mod wait;
@@ -29,7 +31,7 @@ pub use address::{free_addresses, reserve_ports, unused_address};
 pub use dev::Dev;
 pub use environment::{current, setting, tempdir};
 pub use fleet::{Fleet, Load};
-pub use journal::skip_journal_fill;
+pub use journal::{embed, embed_sharded, skip_journal_fill};
 pub use nodes::Nodes;
 pub use process::{
     Served, await_death, clear_environment, command, feed, json, next_line, pid_of, ringwood,

@@ -3,10 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use ringwood_net::Client;
+
 use crate::address::unused_address;
 use crate::journal::skip_journal_fill;
-use crate::process::{Served, command, feed, start, succeed};
-use crate::wait::eventually;
+use crate::poll::await_health;
+use crate::process::{Served, command, start, succeed};
 
 /// Directories and addresses of a cluster's nodes.
 pub struct Nodes {
@@ -59,10 +61,7 @@ impl Nodes {
 
     #[track_caller]
     pub fn await_health(&self, binary: &str) {
-        eventually("the cluster is healthy", || {
-            feed(&mut self.client(binary, "status"), b"")
-                .status
-                .success()
-        });
+        let builder = Client::builder().endpoints(self.addresses.clone());
+        await_health(&builder, self.client(binary, "status"));
     }
 }

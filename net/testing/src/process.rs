@@ -3,13 +3,12 @@
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
-use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
 
 use crate::environment::current;
-use crate::wait::{HANG_TIMEOUT, eventually};
+use crate::wait::{eventually, wait_for};
 
 pub fn command(program: &str, args: &str) -> Command {
     let mut command = Command::new(program);
@@ -107,32 +106,13 @@ pub struct Served(pub Child);
 
 impl Served {
     pub fn start(dir: &Path) -> Self {
-        let mut process = ringwood("")
-            .arg("serve")
-            .arg(dir)
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut stdout = BufReader::new(process.stdout.take().unwrap());
-        let line = next_line(&mut stdout);
-        assert!(line.starts_with("ready "), "{}: {line}", dir.display());
-        Self(process)
+        start(ringwood("").arg("serve").arg(dir))
     }
 
     /// Waits for the process to exit, and returns its exit code.
     #[track_caller]
     pub fn await_exit(&mut self) -> Option<i32> {
-        let started = Instant::now();
-        loop {
-            if let Some(status) = self.0.try_wait().unwrap() {
-                return status.code();
-            }
-            assert!(
-                started.elapsed() < HANG_TIMEOUT,
-                "the process does not exit"
-            );
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        wait_for("the process exits", || self.0.try_wait().unwrap()).code()
     }
 
     /// Sends SIGTERM, and checks that the process exits with code 0.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ringwood_core::frame::code::{FetchOutcome, Outcome, ReadMode, RefusedReason};
 use ringwood_net::{Layout, VoterAddress, init};
 use ringwood_testing::wire::{Answer, Wire};
-use ringwood_testing::{HANG_TIMEOUT, free_addresses, tempdir, wait_for};
+use ringwood_testing::{HANG_TIMEOUT, free_addresses, skip_journal_fill, tempdir, wait_for};
 use rustix::process::{Pid, Resource, Rlimit};
 
 use crate::processes::{Processes, init_cluster};
@@ -31,6 +31,7 @@ fn single_node(dir: &Path) -> (Processes, String) {
     };
     let home = dir.join("node-1");
     init(&home, &layout).unwrap();
+    skip_journal_fill(&home);
     (Processes::start(vec![home]), address)
 }
 
@@ -122,6 +123,7 @@ fn clients_leave_descriptors_to_voters() {
     let dir = tempdir();
     let homes = ["node-1", "node-2"].map(|name| dir.path().join(name));
     let endpoints = init_cluster(&homes);
+    homes.iter().for_each(|it| skip_journal_fill(it));
     let [first, second] = homes;
     let nodes = Processes::start(vec![first]);
     let mut early = vec![connect(&endpoints[0])];

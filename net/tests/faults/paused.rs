@@ -9,7 +9,7 @@ use ringwood_core::frame::greeting::Hello;
 use ringwood_core::log::block::write_record;
 use ringwood_net::{Layout, VoterAddress, init};
 use ringwood_testing::wire::{Answer, Wire};
-use ringwood_testing::{eventually, free_addresses, tempdir, wait_for};
+use ringwood_testing::{eventually, free_addresses, skip_journal_fill, tempdir, wait_for};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use crate::processes::Processes;
@@ -59,6 +59,7 @@ impl SingleNode {
         };
         let dir = home.path().join("node-1");
         init(&dir, &layout).unwrap();
+        skip_journal_fill(&dir);
         Self {
             processes: Processes::start(vec![dir]),
             address,

@@ -19,7 +19,7 @@ use ringwood_core::shard::directory_tag;
 use ringwood_net::config::Identity;
 use ringwood_net::{Cluster, ClusterOptions, Layout, Node, VoterAddress, init};
 use ringwood_testing::wire::{Answer, Wire};
-use ringwood_testing::{eventually, tempdir, wait_for};
+use ringwood_testing::{embed, eventually, skip_journal_fill, tempdir, wait_for};
 
 fn hello() -> Hello {
     Hello {
@@ -212,7 +212,7 @@ fn one_node(dir: &tempfile::TempDir) -> (Cluster, String) {
         node_count: 1,
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start(dir.path(), options).unwrap();
+    let cluster = embed(dir.path(), options);
     let endpoint = cluster.endpoints().remove(0);
     (cluster, endpoint)
 }
@@ -247,7 +247,7 @@ fn missing_handshakes_and_partial_frames_time_out() {
 #[test]
 fn a_flood_of_idle_connections_does_not_lock_out_clients_or_voters() {
     let dir = tempdir();
-    let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).unwrap();
+    let mut cluster = embed(dir.path(), ClusterOptions::default());
     let endpoint = cluster.endpoints().remove(0);
     let mut flood: Vec<Wire> = (0..STRANGER_COUNT_MAX + 64)
         .map(|_| Wire::connect(&endpoint))
@@ -311,7 +311,7 @@ fn as_peer(endpoint: &str, dir: &Path, identity: &Identity, lane: Lane) -> Wire 
 #[test]
 fn a_frame_on_the_wrong_lane_is_refused_at_its_header() {
     let dir = tempdir();
-    let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).unwrap();
+    let mut cluster = embed(dir.path(), ClusterOptions::default());
     let identity = stop_second(&mut cluster, &dir.path().join("node-2"));
     let endpoint = cluster.endpoints().remove(0);
 
@@ -388,6 +388,7 @@ fn a_node_refused_by_a_peer_raises_an_alarm() {
     };
     let dir = home.path().join("astray");
     init(&dir, &layout).unwrap();
+    skip_journal_fill(&dir);
     let node = Node::builder(&dir)
         .listen(([127, 0, 0, 1], 0).into())
         .start()
@@ -411,7 +412,7 @@ fn leader_of(wires: &mut [Wire]) -> usize {
 #[test]
 fn a_stopping_node_gives_clients_definite_outcomes() {
     let dir = tempdir();
-    let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).unwrap();
+    let mut cluster = embed(dir.path(), ClusterOptions::default());
     let endpoints = cluster.endpoints();
     let mut wires: Vec<Wire> = endpoints.iter().map(|at| Wire::greet(at)).collect();
     // A commit shows that the first elections are over.

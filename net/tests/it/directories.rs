@@ -7,7 +7,7 @@ use std::process::Command;
 use ringwood_net::config::Identity;
 use ringwood_net::{Cluster, ClusterOptions, Layout, VoterAddress};
 use ringwood_testing::wire::Wire;
-use ringwood_testing::{eventually, tempdir};
+use ringwood_testing::{embed, eventually, tempdir};
 
 /// The position of the node whose directory is replaced.
 const THIRD: usize = 2;
@@ -63,7 +63,7 @@ fn reinitialise(dir: &Path, old: &Path) {
 #[test]
 fn peers_refuse_a_voter_with_an_emptied_stale_or_copied_directory() {
     let dir = tempdir();
-    let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).unwrap();
+    let mut cluster = embed(dir.path(), ClusterOptions::default());
     await_no_alarms(&cluster);
     let home = dir.path().join("node-3");
     let (aside, backup) = (dir.path().join("aside"), dir.path().join("backup"));
@@ -129,7 +129,7 @@ fn peers_refuse_a_voter_with_an_emptied_stale_or_copied_directory() {
 #[test]
 fn another_nodes_files_are_refused_at_startup() {
     let dir = tempdir();
-    let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).unwrap();
+    let mut cluster = embed(dir.path(), ClusterOptions::default());
     // Each start writes one of the pins file's two sectors. Until both are written, a foreign file
     // cannot be distinguished from a torn first write.
     for node in [1, THIRD] {

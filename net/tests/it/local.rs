@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ringwood_net::client::{Client, ConnectError, ReadMode};
 use ringwood_net::{Cluster, ClusterOptions};
-use ringwood_testing::{HANG_TIMEOUT, tempdir};
+use ringwood_testing::{HANG_TIMEOUT, embed_sharded, tempdir};
 use tokio::time::{sleep, timeout};
 
 /// One for each shard.
@@ -16,7 +16,7 @@ fn start(dir: &std::path::Path) -> Cluster {
         logs: LOGS.map(String::from).into(),
         ..ClusterOptions::default()
     };
-    Cluster::start_sharded(dir, options, LOGS.len()).unwrap()
+    embed_sharded(dir, options, LOGS.len())
 }
 
 async fn connect(cluster: &Cluster) -> Client {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use ringwood_net::client::admin::{Check, LogOptions};
 use ringwood_net::client::{AppendError, CatalogError, FetchError, NotCommittedReason};
 use ringwood_net::{Client, Cluster, ClusterOptions, Log, Record};
-use ringwood_testing::{HANG_TIMEOUT, tempdir};
+use ringwood_testing::{HANG_TIMEOUT, embed, tempdir};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
@@ -16,7 +16,7 @@ fn start() -> (Cluster, TempDir) {
         logs: vec!["a".into()],
         ..Default::default()
     };
-    (Cluster::start(dir.path(), options).unwrap(), dir)
+    (embed(dir.path(), options), dir)
 }
 
 async fn offsets(

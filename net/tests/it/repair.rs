@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use ringwood_core::frame::code::ReadMode;
+use ringwood_net::ClusterOptions;
 use ringwood_net::client::{Client, Outcome, Status};
-use ringwood_net::{Cluster, ClusterOptions};
-use ringwood_testing::{HANG_TIMEOUT, eventually, tempdir};
+use ringwood_testing::{HANG_TIMEOUT, embed, eventually, tempdir};
 
 const RECORD_SIZE: usize = 200_000;
 const RECORD_COUNT: u64 = 60;
@@ -66,7 +66,7 @@ async fn scrub(client: &Client, node: &str) -> Status {
 #[test]
 fn corrupt_segments_are_repaired_from_peers() {
     let dir = tempdir();
-    let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).unwrap();
+    let mut cluster = embed(dir.path(), ClusterOptions::default());
     let endpoints: Vec<String> = cluster
         .nodes()
         .iter()

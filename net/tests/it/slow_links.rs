@@ -11,7 +11,7 @@ use ringwood_core::frame::code::ReadMode;
 use ringwood_net::client::{Client, Outcome};
 use ringwood_net::{Layout, Node, VoterAddress, init};
 use ringwood_testing::wire::{Answer, Wire};
-use ringwood_testing::{HANG_TIMEOUT, free_addresses, tempdir};
+use ringwood_testing::{HANG_TIMEOUT, free_addresses, skip_journal_fill, tempdir};
 
 const RECORD_SIZE: usize = 1_000_000;
 /// Enough records to exceed the leader's replication window.
@@ -126,6 +126,7 @@ async fn catch_up_over(link: &Arc<Link>) {
             logs: vec!["log-0".into()],
         };
         init(&home(number), &layout).unwrap();
+        skip_journal_fill(&home(number));
     }
     let start = |number| Node::builder(home(number)).start().unwrap();
     let others = [start(1), start(2)];

@@ -3,7 +3,7 @@
 use ringwood_core::frame::code::{Outcome, ReadMode};
 use ringwood_net::{Cluster, ClusterOptions};
 use ringwood_testing::wire::{Answer, Wire};
-use ringwood_testing::{tempdir, wait_for};
+use ringwood_testing::{embed, tempdir, wait_for};
 
 const GROUP: u32 = 1;
 
@@ -65,7 +65,7 @@ fn read(cluster: &Cluster) -> Vec<Vec<u8>> {
 #[test]
 fn records_survive_leader_loss_and_a_full_restart() {
     let dir = tempdir();
-    let mut cluster = Cluster::start(dir.path(), ClusterOptions::default()).unwrap();
+    let mut cluster = embed(dir.path(), ClusterOptions::default());
     assert_eq!(append(&cluster, 5, 0, b"one"), 0);
     assert_eq!(append(&cluster, 5, 1, b"two"), 1);
     assert_eq!(
@@ -88,7 +88,7 @@ fn records_survive_leader_loss_and_a_full_restart() {
     );
     cluster.stop().unwrap();
     let options = ClusterOptions::default();
-    let cluster = Cluster::start(dir.path(), options).unwrap();
+    let cluster = embed(dir.path(), options);
     assert_eq!(append(&cluster, 5, 3, b"four"), 3);
     assert_eq!(read(&cluster).len(), 4);
 }
@@ -101,7 +101,7 @@ fn a_lost_journal_is_not_recreated() {
         node_count: 1,
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start(dir.path(), options()).unwrap();
+    let cluster = embed(dir.path(), options());
     assert_eq!(append(&cluster, 5, 0, b"kept"), 0);
     cluster.stop().unwrap();
     let journal = dir.path().join("node-1").join("journal-0");

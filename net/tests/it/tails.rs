@@ -1,8 +1,8 @@
 //! Tailing logs, including more logs than fit in a node's reply queue for one client.
 
+use ringwood_net::ClusterOptions;
 use ringwood_net::client::{Client, FetchError, Outcome};
-use ringwood_net::{Cluster, ClusterOptions};
-use ringwood_testing::{HANG_TIMEOUT, tempdir};
+use ringwood_testing::{HANG_TIMEOUT, embed, tempdir};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -22,7 +22,7 @@ async fn one_client_tails_many_logs_with_large_backlogs() {
         logs: (0..LOG_COUNT).map(name).collect(),
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start(dir.path(), options).unwrap();
+    let cluster = embed(dir.path(), options);
     let client = Client::builder().endpoints(cluster.endpoints());
     let client = client.connect().await.unwrap();
     let record = vec![7; 1 << 20];
@@ -57,7 +57,7 @@ async fn a_tail_can_start_at_the_end_but_not_beyond_it() {
         logs: vec![name(0)],
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start(dir.path(), options).unwrap();
+    let cluster = embed(dir.path(), options);
     let log = name(0);
     let client = Client::builder().endpoints(cluster.endpoints());
     let client = client.connect().await.unwrap();

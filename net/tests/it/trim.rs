@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use ringwood_net::ClusterOptions;
 use ringwood_net::client::{Client, FetchError, Outcome, ReadMode};
-use ringwood_net::{Cluster, ClusterOptions};
-use ringwood_testing::{HANG_TIMEOUT, tempdir};
+use ringwood_testing::{HANG_TIMEOUT, embed, tempdir};
 
 /// Enough to fill a little more than two 64 MiB segments.
 const RECORD_COUNT: u64 = 140;
@@ -62,7 +62,7 @@ async fn append(client: &Client, from: u64, to: u64) {
 async fn a_node_that_was_down_catches_up_with_a_trimmed_log() {
     let dir = tempdir();
     let options = ClusterOptions::default();
-    let mut cluster = Cluster::start(dir.path(), options).unwrap();
+    let mut cluster = embed(dir.path(), options);
     let endpoints = cluster.endpoints();
     let client = Client::builder().endpoints(endpoints.clone());
     let client = client.append_timeout(HANG_TIMEOUT);

@@ -79,9 +79,8 @@ fn one_full_disk_stops_nothing_and_three_can_be_emptied() {
 
     disks[0].fill();
     fleet.run(&append("a", 100));
-    eventually("n1 leads nothing", || {
-        let leaders = fleet.column("status", "logs", "leader");
-        leaders.iter().all(|it| it == "n2" || it == "n3")
+    fleet.await_leaders("n1 leads nothing", |all| {
+        all.iter().all(|it| ["n2", "n3"].contains(it))
     });
 
     disks.iter().for_each(|disk| drop(disk.fill()));
@@ -134,7 +133,8 @@ fn a_move_to_a_new_node_with_a_full_disk_can_be_cancelled() {
     fleet.signal("n2", Signal::STOP);
     disks[0].fill();
     fleet.signal("n2", Signal::CONT);
-    eventually("n2 is full", || alarm_count(fleet, "journal full") == 1);
+    fleet.await_alarm("journal full");
+    assert_eq!(alarm_count(fleet, "journal full"), 1);
     fleet.run(&format!("op cancel {operation} --yes"));
     fleet.run("lease acquire job --holder h --ttl 1h");
     fleet.change("member remove n2");

@@ -172,14 +172,12 @@ fn leaders_follow_drains_transfers_and_balancing() {
             && leaders() == ["n1"; 3]
     });
     fleet.change("leader balance");
-    eventually("each leads one", || {
-        ["n1", "n2", "n3"]
-            .iter()
-            .all(|name| leaders().contains(&json!(name)))
+    fleet.await_leaders("each leads one", |all| {
+        ["n1", "n2", "n3"].iter().all(|it| all.contains(it))
     });
     fleet.change("node drain n1");
     fleet.change("node drain n2");
-    eventually("n3 leads all", || leaders() == ["n3"; 3]);
+    fleet.await_leaders("n3 leads all", |all| all == ["n3"; 3]);
     eventually("the watch shows the drain", || {
         serde_json::from_str::<Value>(&next_line(&mut lines)).unwrap()["nodes"][1]["state"]
             == "drained"
@@ -188,7 +186,7 @@ fn leaders_follow_drains_transfers_and_balancing() {
     fleet.fails(5, "leader transfer a n1 --yes", "drained");
     fleet.fails(5, "leader transfer a n9 --yes", "not a voter");
     fleet.change("node undrain n1");
-    eventually("n1 leads again", || leaders().contains(&json!("n1")));
+    fleet.await_leaders("n1 leads again", |all| all.contains(&"n1"));
 }
 
 #[test]
@@ -219,8 +217,8 @@ fn a_stuck_operation_blocks_others_survives_restarts_and_can_be_cancelled() {
     );
     fleet.signal("n4", Signal::CONT);
     fleet.change("op cancel");
-    eventually("the moves are undone", || {
-        fleet.members("replicas") == [1, 1, 1, 0]
+    fleet.await_overview("the moves are undone", |it| {
+        it.members.iter().map(|it| it.replicas).eq([1, 1, 1, 0])
     });
     assert_eq!(
         fleet.members("state"),
@@ -248,7 +246,7 @@ fn a_node_that_missed_a_replacement_forms_a_quorum_with_the_new_node() {
     fleet.kill("n3");
     fleet.kill("n1");
     fleet.serve("n2", "");
-    eventually("the catalog has a quorum", || fleet.succeeds("lease list"));
+    fleet.await_overview("the catalog has a quorum", |it| it.problem.is_none());
     fleet.feed("append a", "two\n");
     assert_eq!(fleet.run("read a"), "one\ntwo\n");
 }

@@ -44,19 +44,6 @@ impl Drop for Outage {
 }
 
 #[track_caller]
-pub(crate) fn await_eviction(fleet: &Fleet, log: &str) {
-    eventually("all records have left the disks", || {
-        let it = fleet.json(&format!("log describe {log}"));
-        it["end_offset"].is_string() && it["tiering"]["local_first_offset"] == it["end_offset"]
-    });
-}
-
-#[track_caller]
-fn await_alarm(fleet: &Fleet, text: &str) {
-    eventually(text, || fleet.json("status").to_string().contains(text));
-}
-
-#[track_caller]
 fn await_failure(fleet: &Fleet, args: &str, cause: &str) {
     eventually(cause, || {
         stderr(&feed(
@@ -128,7 +115,7 @@ fn a_log_of_ten_times_the_disks_is_whole_after_kills_and_an_outage_that_fills_th
             break;
         } else if round == 1 {
             kill_process(pid_of(&s3.server.0), Signal::STOP).unwrap();
-            await_alarm(fleet, "disk full");
+            fleet.await_alarm("disk full");
             // One log can reach the limit of its backlog before the journal is full.
             let end = || fleet.json("log describe a")["end_offset"].clone();
             eventually("the appends stop", || {
@@ -169,12 +156,12 @@ fn records_in_s3_outlast_an_outage_and_a_replacement_until_they_expire() {
         expected.clone()
     };
     append(&fleet, &"x".repeat(3 << 20), 2);
-    await_eviction(&fleet, "a");
+    fleet.await_eviction("a");
 
     kill_process(pid_of(&s3.server.0), Signal::STOP).unwrap();
     let mut tail = fleet.command("tail a --from 2 --count 2");
     let mut tail = Served(tail.stdout(Stdio::null()).spawn().unwrap());
-    await_alarm(&fleet, "archive unavailable");
+    fleet.await_alarm("archive unavailable");
     append(&fleet, "during the outage", 2);
     eventually("a reader at the end gets new records", || {
         tail.0.try_wait().unwrap().is_some_and(|it| it.success())
@@ -190,7 +177,7 @@ fn records_in_s3_outlast_an_outage_and_a_replacement_until_they_expire() {
     fleet.kill(&leader);
     kill_process(pid_of(&s3.server.0), Signal::CONT).unwrap();
     let expected = append(&fleet, "after it", 3);
-    await_eviction(&fleet, "a");
+    fleet.await_eviction("a");
     eventually("the replacement starts", || {
         fleet.succeeds(&format!("member replace {leader} n4 --yes"))
     });
@@ -236,7 +223,7 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
             &format!("append {log} --timestamp {line}h"),
             &format!("{line}\n"),
         );
-        await_eviction(fleet, log);
+        fleet.await_eviction(log);
     };
     fleet.feed("append b", "b\n");
     ["9", "6", "3"]
@@ -260,7 +247,7 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
     archive.change(middle, &|bytes| bytes[99] ^= 1);
     fleet.serve("n1", &format!("--http {http}"));
     await_failure(&fleet, "read a", "corrupt");
-    await_alarm(&fleet, "offsets 1 to 1 of log a");
+    fleet.await_alarm("offsets 1 to 1 of log a");
     assert_eq!(scrape(&http)["archive_damaged_logs"], 1.0);
     assert_eq!(fleet.run("read a --from 2"), "3\n");
     archive.change(middle, &|bytes| bytes[99] ^= 1);
@@ -278,7 +265,7 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
         fleet.dir("backup").url()
     ));
     eventually("the probe passes", || restored.succeeds(&set));
-    await_eviction(&restored, "a");
+    restored.await_eviction("a");
     assert_eq!(restored.run("read a"), "9\n6\n3\n2\n");
     restored.run("log delete a b --yes");
     eventually("its objects are deleted", || objects(&archive, ".") == own);
@@ -289,10 +276,10 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
     fleet.feed("append a", "other\n");
     fleet.run("log trim a --before 1");
     fleet.run("log delete b --yes");
-    await_alarm(&fleet, "another copy of this cluster");
+    fleet.await_alarm("another copy of this cluster");
     assert_eq!(objects(&archive, "."), own);
     fleet.run("cluster set --take-over-archive --yes");
-    await_eviction(&fleet, "a");
+    fleet.await_eviction("a");
     eventually("the garbage is deleted", || {
         objects(&archive, ".").len() == 3
     });

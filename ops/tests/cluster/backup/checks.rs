@@ -98,9 +98,7 @@ fn trimmed_records_a_wrong_clock_and_a_mistyped_location_are_noticed() {
     for trim in ["a --before 5", "b --before 2", "new --before 1"] {
         fleet.run(&format!("log trim {trim}"));
     }
-    eventually("the log is compacted", || {
-        fleet.run("read compacted") == "x\n"
-    });
+    fleet.await_records("compacted", "x\n");
     assert_eq!(
         warnings(&fleet, "backup create copy"),
         "offsets 2 to 4 of a were trimmed before a backup held them\n\

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use ringwood_net::client::{Client, FetchError};
-use ringwood_testing::{Fleet, HANG_TIMEOUT, eventually, stderr};
+use ringwood_testing::{Fleet, HANG_TIMEOUT, stderr};
 
 #[tokio::test]
 async fn clients_that_wait_through_outages_learn_that_their_cluster_was_replaced() {
@@ -18,9 +18,7 @@ async fn clients_that_wait_through_outages_learn_that_their_cluster_was_replaced
             .spawn()
             .unwrap();
         writeln!(writer.stdin.as_ref().unwrap(), "x").unwrap();
-        eventually("it has written", || {
-            old.run(&format!("read {log}")) == "x\n"
-        });
+        old.await_records(log, "x\n");
         writer
     });
     old.run("backup create copy");

@@ -23,9 +23,7 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
             &format!("{n}\n"),
         )
     });
-    eventually("it is compacted", || {
-        fleet.run("read compacted") == "3\n4\n5\n"
-    });
+    fleet.await_records("compacted", "3\n4\n5\n");
     fleet.run("log alter t-1 --retain-size 1GB");
     fleet.feed("append t-1", "1\n");
     fleet.run("backup create b");
@@ -53,9 +51,7 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
     fleet.fails(5, "append trimmed --count 1 --fence 34", "35");
     assert_eq!(fleet.run("read trimmed --since 2h"), "b\n");
     fleet.feed("append compacted --key k0", "6\n7\n");
-    eventually("it is compacted again", || {
-        fleet.run("read compacted") == "4\n5\n7\n"
-    });
+    fleet.await_records("compacted", "4\n5\n7\n");
 
     let (location, restore) = (fleet.dir("b"), "backup restore-log b large --as copy");
     let object = &location.list("logs/1")[1];

@@ -202,7 +202,7 @@ fn a_log_is_archived_although_listings_take_seconds() {
     fleet.run("log alter a --tier --local-retain-for 0s");
     is_slow.store(true, Ordering::Relaxed);
     fleet.feed("append a", "a\n");
-    crate::tiering::await_eviction(&fleet, "a");
+    fleet.await_eviction("a");
     assert_eq!(fleet.run("read a"), "a\n");
 }
 

@@ -89,7 +89,7 @@ fn compacted_logs_open_transactions_and_backups_pass_between_0_1_2_and_this_rele
                 raw.call::<EndTxnRequest>(3, &request).error_code == 0
             });
             committed += &format!("{value}\n");
-            eventually("it is visible", || fleet.run("read t-0") == committed);
+            fleet.await_records("t-0", &committed);
         }
 
         let line = |key| format!("{{\"key\":\"{key}\",\"text\":\"{}\"}}\n", value(key, round));
@@ -104,7 +104,7 @@ fn compacted_logs_open_transactions_and_backups_pass_between_0_1_2_and_this_rele
         fleet.run(&format!("log trim c --before {}", 10 * round));
         for reader in [old, current()] {
             fleet.binary = reader.into();
-            eventually("the log is cleaned", || fleet.run("read c") == kept);
+            fleet.await_records("c", &kept);
         }
         fleet.binary = if round == 0 { old } else { current() }.into();
         if round != 2 {

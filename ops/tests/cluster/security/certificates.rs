@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair, date_time_ymd};
-use ringwood_testing::{Fleet, command, eventually, skip, succeed};
+use ringwood_testing::{Fleet, command, skip, succeed};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ServerConfig, ServerConnection};
@@ -172,7 +172,7 @@ fn a_running_node_changes_its_ca_and_survives_broken_files() {
     fs::rename(fleet.dir("certs"), fleet.dir("old")).unwrap();
     fleet.run("cert init");
     issue_node(&fleet, "n1");
-    eventually("the new CA is in use", || fleet.succeeds("status"));
+    fleet.await_health();
     await_log(&fleet, "n1", "reloaded the TLS files");
     fleet.fails(
         8,

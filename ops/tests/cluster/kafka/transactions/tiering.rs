@@ -7,7 +7,7 @@ use ringwood_testing::eventually;
 use ringwood_testing::kafka::{create_topic, fetch, record, records, text};
 
 use super::{Brokers, LONG_TIMEOUT_MS, Producer};
-use crate::tiering::{Outage, await_eviction};
+use crate::tiering::Outage;
 
 #[test]
 fn committed_reads_cross_the_archive_and_an_outage_resets_no_consumer() {
@@ -31,9 +31,8 @@ fn committed_reads_cross_the_archive_and_an_outage_resets_no_consumer() {
         assert_eq!(reply.topics[0].error_code, Code::InvalidConfig.code());
     }
     raw.create("t", 3, 1, &tiered);
-    let evict = |brokers: &Brokers| {
-        (0..3).for_each(|it| await_eviction(&brokers.fleet, &format!("t-{it}")))
-    };
+    let evict =
+        |brokers: &Brokers| (0..3).for_each(|it| brokers.fleet.await_eviction(&format!("t-{it}")));
     let mut producer = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
     producer.begin(&brokers, "first", 1);
     producer.end(&brokers, true).unwrap();
