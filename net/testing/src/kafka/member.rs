@@ -11,8 +11,9 @@ use kafka_protocol::messages::offset_delete_request::{
 };
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
-    HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, OffsetCommitRequest,
-    OffsetDeleteRequest, OffsetFetchRequest, SyncGroupRequest,
+    ConsumerGroupHeartbeatRequest, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse,
+    ListGroupsRequest, OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest,
+    SyncGroupRequest,
 };
 use kafka_protocol::protocol::StrBytes;
 
@@ -164,4 +165,23 @@ impl Member {
         result(response.error_code)?;
         result(response.topics[0].partitions[0].error_code)
     }
+}
+
+/// The groups with these states and types, as `NAME STATE TYPE`.
+pub fn listed(raw: &mut Raw, states: &[&str], types: &[&str]) -> Vec<String> {
+    let request = ListGroupsRequest::default()
+        .with_states_filter(states.iter().map(|it| text(it)).collect())
+        .with_types_filter(types.iter().map(|it| text(it)).collect());
+    let groups = raw.call(5, &request).groups.into_iter();
+    (groups.map(|it| format!("{} {} {}", it.group_id.0, it.group_state, it.group_type))).collect()
+}
+
+/// Joins the group `g` with the protocol of KIP-848, and subscribes to `t`.
+pub fn join(member: &str) -> ConsumerGroupHeartbeatRequest {
+    ConsumerGroupHeartbeatRequest::default()
+        .with_group_id(text("g"))
+        .with_member_id(text(member))
+        .with_rebalance_timeout_ms(120_000)
+        .with_subscribed_topic_names(Some(vec![text("t")]))
+        .with_topic_partitions(Some(Vec::new()))
 }

@@ -1,6 +1,8 @@
 //! A blocking Kafka client that sends requests exactly as a test builds them.
 
+pub mod batches;
 pub mod member;
+pub mod transaction;
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -3,21 +3,12 @@
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::{DeleteTopicsRequest, MetadataRequest};
 use kafka_protocol::records::{Record, TimestampType};
+use ringwood_testing::kafka::batches::sequenced;
 use ringwood_testing::kafka::{Raw, fetch, produce, record, records, text};
 use ringwood_testing::{Fleet, eventually, tempdir, unused_address};
 use rustix::process::Signal;
 
 use super::Brokers;
-
-/// A record of an idempotent producer. Its value is its sequence.
-fn sequenced(sequence: i32) -> Record {
-    Record {
-        producer_id: 7,
-        producer_epoch: 0,
-        sequence,
-        ..record(sequence.to_string())
-    }
-}
 
 #[test]
 fn a_producer_that_the_log_does_not_know_starts_at_any_sequence() {
@@ -221,20 +212,4 @@ fn a_partition_that_awaits_its_restore_refuses_batches_without_waiting() {
     eventually("the batch is stored", || {
         raw.produce("t", 0, sequenced(0)).base_offset == 0
     });
-}
-
-#[test]
-fn no_batch_overtakes_one_that_came_before_its_topic() {
-    let brokers = Brokers::start(1, "");
-    let (mut raw, mut admin) = (brokers.connect("n1"), brokers.connect("n1"));
-    // The listener expects the retry for five seconds, which a busy machine can exceed.
-    let topic = ["a", "b", "c"].into_iter().find(|topic| {
-        let early = raw.produce(topic, 0, sequenced(0)).error_code;
-        assert_eq!(early, Code::UnknownTopicOrPartition.code());
-        admin.create(topic, 1, 1, &[]);
-        raw.produce(topic, 0, sequenced(1)).error_code == Code::NotEnoughReplicas.code()
-    });
-    let topic = topic.expect("the second batch was stored without the first");
-    let offsets = [0, 1].map(|it| raw.produce(topic, 0, sequenced(it)).base_offset);
-    assert_eq!(offsets, [0, 1]);
 }

@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::Encodable;
 use ringwood_testing::kafka::{Raw, create_topic, fetch, record, records, text};
-use ringwood_testing::{Fleet, eventually, unused_address};
+use ringwood_testing::{Fleet, unused_address};
 
 use super::Brokers;
 
@@ -118,27 +118,6 @@ fn a_topic_of_the_longest_name_keeps_its_settings_and_records_over_a_restart() {
         dirs[0].topics[0].partitions[0].partition_size > 0,
         "{dirs:?}"
     );
-}
-
-#[test]
-fn the_segment_size_is_the_granularity_of_retention() {
-    let brokers = Brokers::start(1, "");
-    let mut raw = brokers.connect("n1");
-    raw.create(
-        "t",
-        1,
-        1,
-        &[("retention.bytes", "1000000"), ("segment.bytes", "1048576")],
-    );
-    for _ in 0..60 {
-        raw.produce("t", 0, record(vec![0; 100_000]));
-    }
-    let mut start = 0;
-    eventually("most records expire", || {
-        start = raw.call(12, &fetch("t", &[59], 1)).responses[0].partitions[0].log_start_offset;
-        start >= 35
-    });
-    assert!(start <= 51, "{start}");
 }
 
 #[test]

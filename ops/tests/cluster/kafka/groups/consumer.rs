@@ -3,23 +3,15 @@
 use std::io::{BufReader, Write};
 use std::process::Stdio;
 
-use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, ShareGroupHeartbeatRequest};
+use kafka_protocol::messages::ShareGroupHeartbeatRequest;
 use ringwood_testing::http::{get_json, scrape};
+use ringwood_testing::kafka::member::join;
 use ringwood_testing::{Served, next_line};
 use serde_json::json;
 
 use super::*;
 use crate::compat::release;
 use crate::kafka::python::has_clients;
-
-fn join(member: &str) -> ConsumerGroupHeartbeatRequest {
-    ConsumerGroupHeartbeatRequest::default()
-        .with_group_id(text("g"))
-        .with_member_id(text(member))
-        .with_rebalance_timeout_ms(120_000)
-        .with_subscribed_topic_names(Some(vec![text("t")]))
-        .with_topic_partitions(Some(Vec::new()))
-}
 
 /// The clients check that no partition has two owners or is lost, and that each record is read.
 fn migrate(strategy: &str, node_count: usize) {

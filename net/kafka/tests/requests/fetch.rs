@@ -1,0 +1,171 @@
+//! Fetch and ListOffsets.
+
+use kafka_protocol::ResponseError as Code;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::{DeleteTopicsRequest, FetchRequest, ListOffsetsRequest};
+use kafka_protocol::records::Record;
+use ringwood_testing::eventually;
+use ringwood_testing::kafka::{fetch, produce, record, records, text};
+
+use crate::Broker;
+
+#[test]
+fn the_first_partition_gets_its_large_record_and_later_ones_are_not_starved() {
+    let broker = Broker::shared();
+    let mut raw = broker.connect();
+    raw.create("wide", 12, 1, &[]);
+    for index in 0..12 {
+        let size = if index == 1 { 5 } else { 900_000 };
+        raw.produce("wide", index, record(vec![0; size]));
+    }
+    let mut counts = |size_max| {
+        let response = raw.call(12, &fetch("wide", &[0; 12], size_max));
+        Vec::from_iter(
+            response.responses[0]
+                .partitions
+                .iter()
+                .map(|it| records(it).len()),
+        )
+    };
+    for _ in 0..20 {
+        assert_eq!(counts(64 << 10), [1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+    }
+    // The listener's own limit lets only some through, so it takes turns.
+    let (first, second) = (counts(1 << 20), counts(1 << 20));
+    assert!(
+        first.contains(&0) && first.iter().zip(&second).all(|(a, b)| a + b > 0),
+        "{first:?} {second:?}"
+    );
+}
+
+#[test]
+fn the_session_epoch_alone_says_whether_a_fetch_is_full() {
+    let broker = Broker::shared();
+    let mut raw = broker.connect();
+    raw.create("session", 1, 1, &[]);
+    raw.produce("session", 0, record("x"));
+    for id in [-1, 0, 7] {
+        for epoch in [-2, -1, 0, 1] {
+            let request = fetch("session", &[0], 1).with_session_id(id);
+            let response = raw.call(12, &request.with_session_epoch(epoch));
+            let count = (response.responses.first()).map(|it| records(&it.partitions[0]).len());
+            let expected = match epoch {
+                -1 | 0 => (0, 0, Some(1)),
+                _ => (Code::FetchSessionIdNotFound.code(), 0, None),
+            };
+            let actual = (response.error_code, response.session_id, count);
+            assert_eq!(actual, expected, "session {id}, epoch {epoch}");
+        }
+    }
+}
+
+#[test]
+fn a_waiting_fetch_by_topic_id_ends_with_enough_records_or_the_deletion() {
+    let broker = Broker::shared();
+    let [mut writer, mut readers @ ..] = [(); 3].map(|()| broker.connect());
+    let id = writer.create("by-id", 3, 1, &[]).topic_id;
+    let by_id = |offsets: &[i64]| {
+        let mut request = fetch("", offsets, 1 << 20).with_min_bytes(1500);
+        request.topics[0].topic_id = id;
+        request
+    };
+    let mut write = produce("", 2, record(vec![0; 1000]));
+    write.topic_data[0].topic_id = id;
+    for offset in [0, 2, 4] {
+        readers
+            .iter_mut()
+            .for_each(|it| it.send(17, &by_id(&[0, 0, offset])));
+        for _ in 0..2 {
+            assert_eq!(writer.call(13, &write).responses[0].topic_id, id);
+        }
+        for reader in &mut readers {
+            let response = reader
+                .receive::<FetchRequest>(17)
+                .unwrap()
+                .responses
+                .remove(0);
+            let offsets =
+                Vec::from_iter(records(&response.partitions[2]).iter().map(|it| it.offset));
+            assert_eq!((response.topic_id, offsets), (id, vec![offset, offset + 1]));
+            assert_eq!(response.partitions[0].high_watermark, 0);
+        }
+    }
+    readers[0].send(17, &by_id(&[0]));
+    writer.call(
+        5,
+        &DeleteTopicsRequest::default().with_topic_names(vec![text("by-id")]),
+    );
+    assert_ne!(
+        readers[0].receive::<FetchRequest>(17).unwrap().responses[0].partitions[0].error_code,
+        0
+    );
+    assert_ne!(writer.create("by-id", 3, 1, &[]).topic_id, id);
+    let codes = [
+        readers[0].call(17, &by_id(&[0])).responses[0].partitions[0].error_code,
+        writer.call(13, &write).responses[0].partition_responses[0].error_code,
+    ];
+    assert_eq!(codes, [Code::UnknownTopicId.code(); 2]);
+}
+
+#[test]
+fn the_highest_timestamp_is_found_in_any_order() {
+    let broker = Broker::shared();
+    let (mut raw, mut random) = (broker.connect(), fastrand::Rng::with_seed(1));
+    raw.create("times", 8, 1, &[]);
+    for index in 0..8 {
+        let times: Vec<i64> = (0..3 * index)
+            .map(|_| random.i64(0..1 << (5 * index)))
+            .collect();
+        for &timestamp in &times {
+            raw.produce(
+                "times",
+                index,
+                Record {
+                    timestamp,
+                    ..record("x")
+                },
+            );
+        }
+        let partition = ListOffsetsPartition::default()
+            .with_partition_index(index)
+            .with_timestamp(-3);
+        let topic = ListOffsetsTopic::default()
+            .with_name(text("times"))
+            .with_partitions(vec![partition]);
+        let response = raw.call(7, &ListOffsetsRequest::default().with_topics(vec![topic]));
+        let (found, highest) = (
+            &response.topics[0].partitions[0],
+            times.iter().max().unwrap_or(&-1),
+        );
+        let offset = times
+            .iter()
+            .position(|it| it == highest)
+            .map_or(-1, |it| it as i64);
+        assert_eq!(
+            (found.error_code, found.offset, found.timestamp),
+            (0, offset, *highest)
+        );
+    }
+}
+
+#[test]
+fn the_segment_size_is_the_granularity_of_retention() {
+    let broker = Broker::shared();
+    let mut raw = broker.connect();
+    raw.create(
+        "expiring",
+        1,
+        1,
+        &[("retention.bytes", "1000000"), ("segment.bytes", "1048576")],
+    );
+    for _ in 0..60 {
+        raw.produce("expiring", 0, record(vec![0; 100_000]));
+    }
+    let mut start = 0;
+    eventually("most records expire", || {
+        start =
+            raw.call(12, &fetch("expiring", &[59], 1)).responses[0].partitions[0].log_start_offset;
+        start >= 35
+    });
+    assert!(start <= 51, "{start}");
+}
