@@ -1,6 +1,6 @@
 //! TLS and access control.
 
-mod acls;
+pub(crate) mod acls;
 mod backup;
 mod certificates;
 mod embedded;
@@ -44,7 +44,7 @@ fn secure_fleet(count: usize, init_args: &str, serve_args: &str) -> Fleet {
     fleet
 }
 
-fn issue_node(fleet: &Fleet, name: &str) {
+pub(crate) fn issue_node(fleet: &Fleet, name: &str) {
     fleet.run(&format!(
         "cert issue --force --node {name} --host {}",
         fleet.addresses[name]

@@ -50,6 +50,26 @@ const VERBS_OF_0_1_1: &[Verb] = &[
     ("consumer list", 0, r#""groups":[]"#),
 ];
 
+const VERBS_OF_0_1_3: &[Verb] = &[
+    (
+        "log create d --compact --max-record-size 4MiB --wait",
+        0,
+        r#""state":"done""#,
+    ),
+    ("append d --count 1 --size 2MiB --key k", 0, r#""last":"0""#),
+    ("log describe d", 0, "4194304"),
+    ("log alter a --tier", 5, "no archive"),
+    (
+        "topic create t --partitions 2 --wait",
+        0,
+        r#""state":"done""#,
+    ),
+    ("topic describe t", 0, r#""name":"t""#),
+    ("topic list", 0, r#""name":"t""#),
+    ("topic delete t --yes", 0, r#""state":"done""#),
+    ("consumer list", 0, r#""groups":[]"#),
+];
+
 /// Runs the client verbs of one binary against three nodes of another. Returns the documents that
 /// `verbs` print.
 fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> Vec<Value> {
@@ -156,18 +176,23 @@ fn the_new_client_works_against_0_1_0_nodes() {
 
 #[test]
 fn the_0_1_1_client_and_nodes_work_with_new_ones() {
-    work_both_ways("0.1.1");
+    work_both_ways("0.1.1", VERBS_OF_0_1_1);
 }
 
 #[test]
 fn the_0_1_2_client_and_nodes_work_with_new_ones() {
-    work_both_ways("0.1.2");
+    work_both_ways("0.1.2", VERBS_OF_0_1_1);
 }
 
-fn work_both_ways(version: &str) {
+#[test]
+fn the_0_1_3_client_and_nodes_work_with_new_ones() {
+    work_both_ways("0.1.3", &[VERBS_OF_0_1_1, VERBS_OF_0_1_3].concat());
+}
+
+fn work_both_ways(version: &str, verbs: &[Verb]) {
     let Some(old) = &release(version) else { return };
-    let by_old = use_cluster(old, current(), "--shards 2", VERBS_OF_0_1_1);
-    let by_new = use_cluster(current(), old, "--shards 2", VERBS_OF_0_1_1);
+    let by_old = use_cluster(old, current(), "--shards 2", verbs);
+    let by_new = use_cluster(current(), old, "--shards 2", verbs);
     assert_keeps_fields(&by_old.into(), &by_new.into());
 }
 

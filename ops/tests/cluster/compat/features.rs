@@ -1,10 +1,8 @@
-//! Compacted logs, open transactions and backups, between release 0.1.2 and this one.
+//! Compacted logs, open transactions and backups, between a release and this one.
 
-use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-use kafka_protocol::messages::{AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest};
-use kafka_protocol::records::Record;
+use kafka_protocol::messages::EndTxnRequest;
+use ringwood_testing::kafka::Raw;
 use ringwood_testing::kafka::transaction::begin;
-use ringwood_testing::kafka::{Raw, produce, record, text};
 use ringwood_testing::{Fleet, current, eventually, unused_address};
 
 use super::release;
@@ -15,7 +13,16 @@ fn value(key: usize, round: usize) -> String {
 
 #[test]
 fn compacted_logs_open_transactions_and_backups_pass_between_0_1_2_and_this_release() {
-    let Some(old) = &release("0.1.2") else { return };
+    pass_both_ways("0.1.2");
+}
+
+#[test]
+fn compacted_logs_open_transactions_and_backups_pass_between_0_1_3_and_this_release() {
+    pass_both_ways("0.1.3");
+}
+
+fn pass_both_ways(version: &str) {
+    let Some(old) = &release(version) else { return };
     let (mut fleet, broker) = (
         Fleet::init_with(old, 1, "--logs t-0 --shards 1"),
         unused_address(),

@@ -3,6 +3,7 @@
 mod clients;
 mod data;
 mod features;
+mod level_3;
 mod upgrade;
 
 use std::ops::Range;
@@ -11,6 +12,9 @@ use std::path::Path;
 use ringwood_net::ring::{Ring, RingOptions};
 use ringwood_testing::{Nodes, skip};
 
+/// The only release that `.ci/run` builds. `.ci/soak releases` builds all.
+pub(crate) const NEWEST: &str = "0.1.3";
+
 /// The binary of a release, from the folder that `RINGWOOD_RELEASED` names or from `target/released`.
 /// Skips the test and returns `None` if it cannot run.
 pub(crate) fn release(version: &str) -> Option<String> {
@@ -18,13 +22,14 @@ pub(crate) fn release(version: &str) -> Option<String> {
         skip(format!("needs io_uring: {error}"));
         return None;
     }
-    if let Ok(folder) = std::env::var("RINGWOOD_RELEASED") {
-        return Some(format!("{folder}/ringwood-{version}"));
-    }
-    let tmp = env!("CARGO_TARGET_TMPDIR");
-    let built = format!("{tmp}/../released/ringwood-{version}");
+    let default = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released");
+    let folder = std::env::var("RINGWOOD_RELEASED").unwrap_or(default.into());
+    let built = format!("{folder}/ringwood-{version}");
     if !Path::new(&built).exists() {
-        skip("needs a released binary; run .ci/build-released");
+        skip(match version {
+            NEWEST => "needs the newest release; run .ci/build-released".into(),
+            _ => format!("needs an older release, {version}; run .ci/build-released all"),
+        });
         return None;
     }
     Some(built)

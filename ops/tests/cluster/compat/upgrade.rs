@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
+use ringwood_core::topology::Level;
 use ringwood_testing::{
     Fleet, Nodes, Served, command, current, eventually, feed, json, next_line, skip_journal_fill,
     start, stderr, succeed, tempdir, unused_address,
@@ -50,10 +51,16 @@ fn await_progress(nodes: &Nodes, client: &str) {
 fn roll(
     nodes: &Nodes,
     served: &mut Vec<Served>,
-    old: &str,
+    (old, level): (&str, Level),
     restarts: &[(usize, &str)],
     mut step: impl FnMut(),
 ) {
+    let assert_upgrade_waits = || {
+        if level < Level::LATEST {
+            let refused = feed(&mut nodes.client(current(), "cluster upgrade"), b"");
+            assert_eq!(refused.status.code(), Some(5), "{refused:?}");
+        }
+    };
     std::thread::scope(|scope| {
         let producers = [(old, "a"), (current(), "b")].map(|(client, log)| {
             let (running, stop) = channel();
@@ -66,14 +73,12 @@ fn roll(
         };
         await_progress(nodes, old);
         for &(position, binary) in restarts {
-            let refused = feed(&mut nodes.client(current(), "cluster upgrade"), b"");
-            assert_eq!(refused.status.code(), Some(5), "{refused:?}");
+            assert_upgrade_waits();
             served.remove(position).end();
             // While the second node is down, each quorum has one node of each version.
             step();
             if position == 2 {
-                let refused = feed(&mut nodes.client(current(), "cluster upgrade"), b"");
-                assert_eq!(refused.status.code(), Some(5), "{refused:?}");
+                assert_upgrade_waits();
             }
             served.insert(position, nodes.serve(binary, position, "--spin never"));
             nodes.await_health(current());
@@ -103,7 +108,7 @@ fn a_0_1_0_cluster_upgrades_one_node_at_a_time_under_load() {
     let nodes = &Nodes::init(old, home.path(), 3, "--logs a,b");
     let mut served = nodes.serve_all(old, "");
     let restarts = [(0, current()), (1, current()), (2, current())];
-    roll(nodes, &mut served, old, &restarts, || {});
+    roll(nodes, &mut served, (old, Level::V0), &restarts, || {});
     stop_and_verify(nodes, served);
 }
 
@@ -133,7 +138,7 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
         (1, current()),
         (2, current()),
     ];
-    roll(nodes, &mut served, old, &restarts, || {
+    roll(nodes, &mut served, (old, Level::V1), &restarts, || {
         for client in [old, current()] {
             let log = format!("log-{}", created.len());
             nodes.run(
@@ -206,4 +211,16 @@ fn a_node_can_go_back_to_0_1_2_after_a_refused_upgrade() {
     fleet.binary = old;
     fleet.serve("n1", "");
     fleet.await_health();
+}
+
+#[test]
+fn a_0_1_3_cluster_rolls_back_and_upgrades_under_load() {
+    let Some(old) = &release("0.1.3") else { return };
+    let home = tempdir();
+    let nodes = &Nodes::init(old, home.path(), 3, "--logs a,b --shards 2");
+    let mut served = nodes.serve_all(old, "--spin never");
+    let new = current();
+    let restarts = [(0, new), (0, old), (0, new), (1, new), (2, new)];
+    roll(nodes, &mut served, (old, Level::V3), &restarts, || {});
+    stop_and_verify(nodes, served);
 }

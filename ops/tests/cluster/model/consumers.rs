@@ -1,7 +1,6 @@
 //! Kafka consumers with `read_committed`: one that assigns itself partitions, and a member of a group
 //! that changes between the two group protocols.
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
@@ -272,7 +271,7 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
                 }
             }
             // It changes between the two protocols. Each join replaces its earlier self.
-            if rng.u8(..20) == 0 && !world.has_old_nodes.load(Ordering::Relaxed) {
+            if rng.u8(..20) == 0 && world.has_level_3() {
                 consumer_id = consumer_id
                     .take()
                     .xor(Some(format!("member-{}", rng.u64(..))));
@@ -315,7 +314,7 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
                 read.end
             );
             committed = (era.restores, read.end);
-            if !world.has_old_nodes.load(Ordering::Relaxed) {
+            if world.has_level_3() {
                 monitor.follow(&mut broker, era, read.end as i64)?;
             }
             Ok(read.end)

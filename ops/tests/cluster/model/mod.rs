@@ -26,6 +26,7 @@ use ringwood_testing::unused_address;
 use self::cluster::Cluster;
 use self::operator::Operator;
 use self::reference::Reference;
+use crate::compat::NEWEST;
 
 /// How long the operator acts in one seed.
 const DURATION: Duration = Duration::from_secs(20);
@@ -53,8 +54,8 @@ struct Mix {
     disaster: bool,
     recreations: bool,
     member_changes: bool,
-    /// The nodes start with release 0.1.2.
-    upgrade: bool,
+    /// The nodes start with this release.
+    upgrade: Option<&'static str>,
     /// Some records span several blocks.
     large: bool,
     /// Some topics are tiered, and their archive has outages.
@@ -97,6 +98,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Mix {
+    fn starts_below_level_3(&self) -> bool {
+        self.upgrade == Some("0.1.2")
+    }
+
     fn draw(rng: &mut Rng, seed: u64) -> Self {
         let mut odds = |percent| rng.u8(..100) < percent;
         let backups = odds(70);
@@ -110,7 +115,7 @@ impl Mix {
             disaster: odds(50) && backups,
             recreations: odds(50),
             member_changes: odds(30),
-            upgrade: odds(25),
+            upgrade: odds(25).then_some([NEWEST, "0.1.2"][seed as usize % 2]),
             kills: odds(70),
             pauses: odds(50),
             full_disks: odds(30),
@@ -121,6 +126,10 @@ impl Mix {
 }
 
 impl World {
+    fn has_level_3(&self) -> bool {
+        !self.has_old_nodes.load(Ordering::Relaxed)
+    }
+
     fn reference(&self) -> MutexGuard<'_, Reference> {
         lock(&self.reference)
     }
@@ -189,7 +198,7 @@ fn run(seed: u64) -> Result<(), String> {
         endpoints: Mutex::new(cluster.fleet().endpoints()),
         brokers,
         group_end: Mutex::default(),
-        has_old_nodes: mix.upgrade.into(),
+        has_old_nodes: mix.starts_below_level_3().into(),
         stops_writers: false.into(),
         stops_readers: false.into(),
         failure: Mutex::default(),
@@ -245,7 +254,7 @@ fn run(seed: u64) -> Result<(), String> {
     let Some(failure) = lock(&world.failure).take() else {
         let logs = &world.reference().logs;
         let count: usize = logs.values().map(|it| it.records.len()).sum();
-        println!("seed {seed} holds, with {count} records after {time:.0?}");
+        println!("seed {seed} holds, with {count} records after {time:.0?}: {mix:?}");
         if time > 4 * DURATION {
             println!("it was slow:\n{recent}");
         }

@@ -49,7 +49,7 @@ pub(super) struct Operator<'a> {
     cluster: &'a mut Cluster,
     rng: Rng,
     fault: Option<Fault>,
-    /// The nodes that still run release 0.1.2.
+    /// The nodes that still run the older release.
     old_nodes: Vec<String>,
     home: TempDir,
     running_backup: Option<JoinHandle<Result<Backup, String>>>,
@@ -63,7 +63,7 @@ impl<'a> Operator<'a> {
         let nodes = cluster.fleet().running.keys().cloned();
         Self {
             world,
-            old_nodes: nodes.filter(|_| world.mix.upgrade).collect(),
+            old_nodes: nodes.filter(|_| world.mix.upgrade.is_some()).collect(),
             cluster,
             rng,
             fault: None,
@@ -97,9 +97,9 @@ impl<'a> Operator<'a> {
     }
 
     fn create(&mut self, (topic, logs): (&str, &[&str])) {
-        let mut settings = Settings::draw(&mut self.rng, self.old_nodes.is_empty());
+        let mut settings = Settings::draw(&mut self.rng, self.world.has_level_3());
         if self.world.mix.tiering
-            && self.old_nodes.is_empty()
+            && self.world.has_level_3()
             && (topic == "b" || self.rng.u8(..3) == 0)
         {
             self.set_archive();
@@ -258,7 +258,12 @@ impl<'a> Operator<'a> {
         let is_old = self.old_nodes.iter().any(|it| it == name);
         let fleet = self.cluster.fleet();
         fleet.binary = match is_old {
-            true => crate::compat::release("0.1.2").unwrap(),
+            true => self
+                .world
+                .mix
+                .upgrade
+                .and_then(crate::compat::release)
+                .unwrap(),
             false => binary(),
         };
         self.cluster.serve(name);
@@ -281,7 +286,7 @@ impl<'a> Operator<'a> {
             self.heal();
         }
         self.world.note("change users");
-        let is_upgraded = self.old_nodes.is_empty() && binary() == current();
+        let is_upgraded = self.world.has_level_3() && binary() == current();
         self.access
             .change(self.cluster.fleet(), &mut self.rng, is_upgraded);
     }
@@ -289,7 +294,7 @@ impl<'a> Operator<'a> {
     fn change_settings(&mut self) {
         let (topic, logs) = pick(&mut self.rng, &TOPICS);
         let settings = self.world.reference().log(logs[0]).settings();
-        let settings = settings.changed(&mut self.rng, self.old_nodes.is_empty());
+        let settings = settings.changed(&mut self.rng, self.world.has_level_3());
         self.alter(topic, logs, settings);
     }
 

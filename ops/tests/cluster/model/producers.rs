@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
@@ -124,7 +123,7 @@ impl<'a> Producer<'a> {
 
     fn begin(&mut self) -> usize {
         let open = self.open.get_or_insert_with(|| {
-            self.uses_890 = self.knows_890 && !self.world.has_old_nodes.load(Ordering::Relaxed);
+            self.uses_890 = self.knows_890 && self.world.has_level_3();
             let all = &mut self.world.reference().transactions;
             all.push(Transaction::default());
             (all.len() - 1, Vec::new())
@@ -333,7 +332,7 @@ pub(super) fn transact(world: &World, mut rng: Rng) {
                 let offset = open_offsets[at].take().filter(|_| commits);
                 expected = expected.max(offset.map(|it| (producer.era.restores, it)));
             }),
-            1 if at < 2 && world.mix.offsets && !world.has_old_nodes.load(Ordering::Relaxed) => {
+            1 if at < 2 && world.mix.offsets && world.has_level_3() => {
                 last_sent += 1;
                 open_offsets[at] = Some(last_sent);
                 producer.send_offset(last_sent)

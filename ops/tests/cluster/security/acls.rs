@@ -26,7 +26,7 @@ const SALTED: [u128; 2] = [
     0x2354_8d11_943b_4adc_c726_c0a2_7e2e_e07d,
 ];
 
-fn acl(user: &str, operation: Operation, kind: Kind, name: &str) -> AclCreation {
+pub(crate) fn acl(user: &str, operation: Operation, kind: Kind, name: &str) -> AclCreation {
     AclCreation::default()
         .with_principal(text(&format!("User:{user}")))
         .with_operation(operation as i8)
@@ -38,7 +38,7 @@ fn acl(user: &str, operation: Operation, kind: Kind, name: &str) -> AclCreation 
 }
 
 /// Returns the error codes.
-fn create(raw: &mut Raw, acls: &[AclCreation]) -> Vec<i16> {
+pub(crate) fn create(raw: &mut Raw, acls: &[AclCreation]) -> Vec<i16> {
     let response = raw.call(3, &new!(CreateAclsRequest, creations: acls.into()));
     response.results.iter().map(|it| it.error_code).collect()
 }
