@@ -7,6 +7,10 @@ use std::time::SystemTime;
 use humantime::format_rfc3339_seconds;
 use serde::{Deserialize, Serialize};
 
+/// Whether this is a build of the `dev` profile, which optimises little.
+#[doc(hidden)]
+pub const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);
+
 /// A snapshot of this machine and build.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Environment {
@@ -46,7 +50,7 @@ impl Environment {
             memory_bytes: memory_of(&read("/proc/meminfo")),
             load_average_before: load_of(&read("/proc/loadavg")),
             version: env!("CARGO_PKG_VERSION").into(),
-            profile: match cfg!(debug_assertions) {
+            profile: match IS_DEBUG_BUILD {
                 true => "debug".into(),
                 false => "release".into(),
             },

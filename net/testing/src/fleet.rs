@@ -30,6 +30,7 @@ pub struct Fleet {
     pub tls: Option<String>,
     /// It runs the nodes and the commands.
     pub binary: String,
+    has_long_timeout: bool,
     home: TempDir,
 }
 
@@ -52,6 +53,7 @@ impl Fleet {
             addresses: names.zip(nodes.addresses).collect(),
             tls: None,
             binary: current().into(),
+            has_long_timeout: false,
             home,
         }
     }
@@ -70,6 +72,7 @@ impl Fleet {
             addresses: names.zip(nodes.addresses).collect(),
             tls: None,
             binary: binary.into(),
+            has_long_timeout: false,
             home,
         }
     }
@@ -86,6 +89,7 @@ impl Fleet {
             addresses: names.zip(addresses.to_vec()).collect(),
             tls: None,
             binary: binary.into(),
+            has_long_timeout: false,
             home: tempdir(),
         };
         let voters = fleet
@@ -102,6 +106,12 @@ impl Fleet {
             ));
         }
         fleet
+    }
+
+    /// Lets each command wait for a minute, unless it has a `--timeout` of its own.
+    pub fn with_long_timeout(mut self) -> Self {
+        self.has_long_timeout = true;
+        self
     }
 
     pub fn load_tls(&self, name: &str) -> Tls {
@@ -196,6 +206,12 @@ impl Fleet {
     /// A command that runs in the directory that holds the nodes.
     pub fn command(&self, args: &str) -> Command {
         let mut command = command(&self.binary, args);
+        let is_local = ["cert", "init", "serve", "verify"]
+            .iter()
+            .any(|it| args.starts_with(it));
+        if self.has_long_timeout && !is_local && !args.contains("--timeout") {
+            command.arg("--timeout=60s");
+        }
         command.current_dir(self.home.path());
         command.envs(
             self.tls

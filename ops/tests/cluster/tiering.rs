@@ -73,9 +73,7 @@ fn serve(fleet: &mut Fleet, name: &str, s3: &S3) {
 fn serve_all(fleet: &mut Fleet, s3: &S3) {
     NODES.into_iter().for_each(|name| serve(fleet, name, s3));
     fleet.await_health();
-    eventually("the probe passes", || {
-        fleet.succeeds(&format!("cluster set --archive {}", s3.url()))
-    });
+    fleet.set_archive(s3.url());
 }
 
 #[test]

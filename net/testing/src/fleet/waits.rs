@@ -7,7 +7,7 @@ use ringwood_net::client::{Client, ClientBuilder, ClusterStatus, FetchError};
 
 use super::Fleet;
 use crate::poll::{ask, await_health};
-use crate::wait::wait_for_ok;
+use crate::wait::{eventually, wait_for_ok};
 
 /// Repeats a question until its answer meets the condition.
 #[track_caller]
@@ -71,6 +71,13 @@ impl Fleet {
     #[track_caller]
     pub fn await_overview(&self, what: &str, condition: impl Fn(&Overview) -> bool) {
         await_answer(&self.builder(), what, Client::overview, condition);
+    }
+
+    /// Repeats the command, because a node's probe of the location can time out on a busy machine.
+    #[track_caller]
+    pub fn set_archive(&self, location: impl Display) {
+        let set = format!("cluster set --archive {location}");
+        eventually("the probe passes", || self.succeeds(&set));
     }
 
     /// Waits until only the archive has the records of a tiered log.

@@ -8,9 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ringwood_testing::{
-    Fleet, command, current, eventually, skip_journal_fill, start, succeed, tempdir,
-};
+use ringwood_testing::{Fleet, command, current, skip_journal_fill, start, succeed, tempdir};
 
 use super::assert_fails;
 
@@ -196,9 +194,7 @@ fn a_log_is_archived_although_listings_take_seconds() {
     let mut serve = mock.configure(fleet.command("serve n1 --spin never"));
     serve.envs([("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "s")]);
     fleet.running.insert("n1".into(), start(&mut serve));
-    eventually("the probe passes", || {
-        fleet.succeeds("cluster set --archive s3://b")
-    });
+    fleet.set_archive("s3://b");
     fleet.run("log alter a --tier --local-retain-for 0s");
     is_slow.store(true, Ordering::Relaxed);
     fleet.feed("append a", "a\n");

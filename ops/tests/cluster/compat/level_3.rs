@@ -5,7 +5,7 @@ use kafka_protocol::messages::ConsumerGroupHeartbeatRequest;
 use ringwood_core::catalog::access::acl::{Kind, Operation};
 use ringwood_testing::kafka::member::{Member, join, result};
 use ringwood_testing::kafka::{Raw, fetch, record, text};
-use ringwood_testing::{Fleet, command, current, eventually, succeed, unused_address};
+use ringwood_testing::{Fleet, command, current, succeed, unused_address};
 
 use super::{lines, release};
 use crate::security::acls::{acl, create};
@@ -122,10 +122,7 @@ fn what_0_1_3_stores_outlasts_an_update_a_rollback_the_upgrade_and_a_restore() {
     let broker = unused_address();
     let mut node = Node { fleet, broker };
     node.restart(old);
-    eventually("the archive is set", || {
-        node.fleet
-            .succeeds(&format!("cluster set --archive {archive}"))
-    });
+    node.fleet.set_archive(archive);
     node.fleet.run("log create large --max-record-size 2MiB");
     (node.fleet).run("log create tiered --max-record-size 2MiB --tier --local-retain-for 0s");
     let epoch = node.member().raw.call(1, &join("m")).member_epoch;

@@ -13,11 +13,7 @@ use crate::tiering::Outage;
 fn committed_reads_cross_the_archive_and_an_outage_resets_no_consumer() {
     let mut brokers = Brokers::start(1, "");
     let archive = brokers.fleet.dir("archive");
-    eventually("the probe passes", || {
-        brokers
-            .fleet
-            .succeeds(&format!("cluster set --archive {}", archive.display()))
-    });
+    brokers.fleet.set_archive(archive.display());
     let tiered = [
         ("remote.storage.enable", "true"),
         ("local.retention.ms", "2"),
