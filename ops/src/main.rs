@@ -1,18 +1,13 @@
 //! The `ringwood` binary: node, client and operator tools. Data goes to stdout, messages to stderr.
 
-mod backup;
-mod cli;
 mod command;
-mod local;
-mod offline;
-mod records;
-mod remote;
-mod web;
 
 use std::process::ExitCode;
 
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::{logging, output, panics, streams};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::{logging, output, panics, streams};
+use ringwood_ops::{backup, remote, web};
+
 use crate::command::line::{self, Cli, Verb};
 use crate::command::{
     admin, append, bench, cert, check, consumer, dev, doctor, dump, elect, generate, gossip, init,

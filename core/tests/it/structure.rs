@@ -68,13 +68,7 @@ const BENCH: &[&str] = &[
     "intervals writer",
     "environment histogram offer payload reading rounding schedule wait",
 ];
-const OPS: &[&str] = &[
-    "main",
-    "command",
-    "backup offline web",
-    "local records remote",
-    "cli",
-];
+const OPS: &[&str] = &["backup offline transfer web", "local records remote", "cli"];
 
 /// The shard's components, and exactly those that each one uses.
 const COMPONENTS: [(&str, &str); 9] = [
@@ -203,7 +197,7 @@ fn modules_import_only_from_lower_layers() {
         ("../net/src", NET),
         ("../net/kafka/src", KAFKA),
         ("../bench/src", BENCH),
-        ("../ops/src", OPS),
+        ("../ops/lib/src", OPS),
     ] {
         let lines = violations(&path(root), layers).into_iter();
         found.extend(lines.map(|line| format!("{root}/{line}")));

@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 
 use ringwood_core::topology::{CATALOG_NAME, kept_name};
 use ringwood_net::client::{Client, FetchError, ReplicaState};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_log_name};
+use ringwood_ops::cli::output::{self, Output, Wide};
+use ringwood_ops::remote::connect;
+use ringwood_ops::remote::survey::{Log, Survey, lacks_quorum};
 use serde::Serialize;
-
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_log_name};
-use crate::cli::output::{self, Output, Wide};
-use crate::remote::connect;
-use crate::remote::survey::{Log, Survey, lacks_quorum};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -14,21 +14,21 @@ use ringwood_core::id::{GroupId, UnixSeconds};
 use ringwood_core::topology::KAFKA_GROUPS_LOG;
 use ringwood_net::node::restore::{Restore, Source};
 use ringwood_net::{Client, Layout, StartError, VoterAddress};
+use ringwood_ops::backup::create::{Options, create};
+use ringwood_ops::backup::exclude::Excluded;
+use ringwood_ops::backup::import;
+use ringwood_ops::backup::manifest::{Manifest, show_time};
+use ringwood_ops::backup::read::{Backup, blocks};
+use ringwood_ops::backup::store::Store;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_log_name, parse_name};
+use ringwood_ops::cli::output::{self, Wide};
+use ringwood_ops::cli::{refusal, signals};
+use ringwood_ops::remote::connect;
 use serde_json::{Value, json};
 
 use super::admin::print;
 use super::init::{layout_failure, parse_shards, parse_voter};
-use crate::backup::create::{Options, create};
-use crate::backup::exclude::Excluded;
-use crate::backup::import;
-use crate::backup::manifest::{Manifest, show_time};
-use crate::backup::read::{Backup, blocks};
-use crate::backup::store::Store;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_log_name, parse_name};
-use crate::cli::output::{self, Wide};
-use crate::cli::{refusal, signals};
-use crate::remote::connect;
 
 /// A backup should outlast an election, a paused node, or a restart of the store.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);

@@ -5,15 +5,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ringwood_core::catalog::access::FIRST_ADMIN;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::parse_name;
+use ringwood_ops::cli::output;
+use ringwood_ops::cli::tls::{CA_FILE, GOSSIP_KEY_FILE};
+use ringwood_ops::cli::units::parse_age;
+use ringwood_ops::local::authority::{Authority, CA_KEY_FILE, Subject, YEAR};
 use tokio_rustls::rustls::pki_types::DnsName;
 
 use super::admin::user::parse_user;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::parse_name;
-use crate::cli::output;
-use crate::cli::tls::{CA_FILE, GOSSIP_KEY_FILE};
-use crate::cli::units::parse_age;
-use crate::local::authority::{Authority, CA_KEY_FILE, Subject, YEAR};
 
 /// Create a CA, and TLS certificates for nodes and users
 #[derive(Debug, clap::Args)]

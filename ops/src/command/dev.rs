@@ -11,18 +11,17 @@ use ringwood_net::node::core_count;
 use ringwood_net::ring::IoBackend;
 use ringwood_net::security::Tls;
 use ringwood_net::{Cluster, ClusterOptions, Node};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::signals::Stop;
+use ringwood_ops::cli::{logging, output, profile, refusal};
+use ringwood_ops::local::children::{Children, ChildrenOptions};
+use ringwood_ops::local::home::{Home, addresses};
+use ringwood_ops::local::secure::Secure;
+use ringwood_ops::remote::connect;
 use tokio::time::Instant;
 
 use super::init::parse_shards;
 use super::{http, kafka};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::refusal;
-use crate::cli::signals::Stop;
-use crate::cli::{logging, output, profile};
-use crate::local::children::{Children, ChildrenOptions};
-use crate::local::home::{Home, addresses};
-use crate::local::secure::Secure;
-use crate::remote::connect;
 
 /// Interval between progress messages while waiting for leaders.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,12 +1,12 @@
 //! `log fence`: raises or shows a log's fencing token.
 
-use ringwood_net::client::{AppendError, NotCommittedReason};
+use ringwood_net::client::AppendError;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_log_name};
+use ringwood_ops::cli::output::{self, Output, Wide};
+use ringwood_ops::remote::connect;
+use ringwood_ops::transfer::failure::append_failure;
 use serde_json::json;
-
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_log_name};
-use crate::cli::output::{self, Output, Wide};
-use crate::remote::connect;
 
 /// Raise or show a log's fencing token
 ///
@@ -80,41 +80,4 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         Output::Table => output::print(&text)?,
     };
     Ok(Exit::Ok)
-}
-
-/// Maps an append error to an exit code and a fix. `what` prefixes the cause.
-pub(crate) fn append_failure(what: &str, error: AppendError) -> Failure {
-    if error == AppendError::NotCommitted(NotCommittedReason::NotLeader) {
-        return Failure::new(Exit::NoLeader, format!("{what}: the log has no leader"))
-            .fix("run 'ringwood status' to check that a majority of nodes is up");
-    }
-    if error == AppendError::Denied {
-        return connect::denied(format!("{what}: {error}"), "append");
-    }
-    let fix = match error {
-        AppendError::StaleToken { .. } => {
-            "a writer needs at least that token (--fence); 'ringwood lease acquire' issues a new one"
-        }
-        AppendError::EndMismatch { .. } => "read the log up to there before you try again",
-        AppendError::SequenceGap { .. }
-        | AppendError::SequenceTooOld
-        | AppendError::SequenceConflict
-        | AppendError::UnknownProducer
-        | AppendError::StaleEpoch { .. } => {
-            "correct --sequence, or start a higher --epoch at --sequence 0"
-        }
-        AppendError::NotUpgraded => "update every node, then run 'ringwood cluster upgrade'",
-        AppendError::EmptyBatch => "give at least one record on stdin",
-        AppendError::BatchTooLarge => "split the input into several batches",
-        AppendError::KeyTooLarge | AppendError::HeadersTooLarge => {
-            "move the data into the record's value"
-        }
-        _ => "check 'ringwood status', then repeat the command",
-    };
-    let exit = if let AppendError::Unknown(_) = error {
-        Exit::Unknown
-    } else {
-        Exit::Refused
-    };
-    Failure::new(exit, format!("{what}: {error}")).fix(fix)
 }

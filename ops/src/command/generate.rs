@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap_complete::Shell;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::output;
 
 use super::line;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::output;
 
 /// Generate shell completions or man pages
 #[derive(Debug, clap::Args)]

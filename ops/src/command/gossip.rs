@@ -6,13 +6,12 @@ use std::time::{Duration, SystemTime};
 use ringwood_core::gossip::State;
 use ringwood_core::id::ClusterId;
 use ringwood_net::security::Tls;
-
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Output, Reader};
-use crate::cli::{refusal, signals};
-use crate::remote::connect;
-use crate::remote::gossip::{self, Member, View};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Output, Reader};
+use ringwood_ops::cli::{refusal, signals};
+use ringwood_ops::remote::connect;
+use ringwood_ops::remote::gossip::{self, Member, View};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -4,10 +4,9 @@ use std::net::{SocketAddr, TcpListener};
 
 use ringwood_kafka::Listener;
 use ringwood_net::Node;
-
-use crate::cli::address;
-use crate::cli::exit::{Exit, Failure};
-use crate::web::{self, Audience, Server};
+use ringwood_ops::cli::address;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::web::{self, Audience, Server};
 
 #[derive(Debug, clap::Args)]
 #[group(id = "http_flags")]

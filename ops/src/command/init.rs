@@ -9,12 +9,10 @@ use ringwood_net::config::ConfigError;
 use ringwood_net::node::core_count;
 use ringwood_net::security::Principal;
 use ringwood_net::{JoinError, Layout, VoterAddress};
-
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_address, parse_name};
-use crate::cli::output;
-use crate::cli::refusal;
-use crate::remote::connect;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_address, parse_name};
+use ringwood_ops::cli::{output, refusal};
+use ringwood_ops::remote::connect;
 
 /// Create a node's data directory
 ///

@@ -9,17 +9,16 @@ use ringwood_core::id::Lsn;
 use ringwood_core::log::segment::SEGMENT_HEADER_SIZE;
 use ringwood_net::config::Identity;
 use ringwood_net::disk::journal_name;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Output, Wide};
+use ringwood_ops::cli::signals;
+use ringwood_ops::cli::units::show_size;
+use ringwood_ops::offline::damage::Damage;
+use ringwood_ops::offline::journal::Journal;
+use ringwood_ops::offline::log::{Log, Segment};
+use ringwood_ops::offline::{Directory, OpenFile, journal_place, segment_file, unreadable};
 use serde::Serialize;
-
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Output, Wide};
-use crate::cli::signals;
-use crate::cli::units::show_size;
-use crate::offline::damage::Damage;
-use crate::offline::journal::Journal;
-use crate::offline::log::{Log, Segment};
-use crate::offline::{Directory, OpenFile, journal_place, segment_file, unreadable};
 
 use super::verify::damage_table;
 

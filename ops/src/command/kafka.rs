@@ -13,11 +13,11 @@ use ringwood_core::limits::GROUP_COUNT_MAX;
 use ringwood_kafka::port::{DEFAULT, Port};
 use ringwood_kafka::{Listener, ListenerBuilder};
 use ringwood_net::Node;
+use ringwood_ops::cli::address;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::units::{parse_age, parse_count, parse_duration, parse_size};
 
 pub(super) use self::certificate::Certificate;
-use crate::cli::address;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::units::{parse_age, parse_count, parse_duration, parse_size};
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Kafka")]

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use ringwood_net::client::CatalogError;
 use ringwood_net::client::lease::{LeaseError, LeaseInfo, LeaseRefusal, Owner};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Output, Reader, Wide};
+use ringwood_ops::cli::signals;
+use ringwood_ops::cli::units::parse_duration;
+use ringwood_ops::remote::connect;
 use serde_json::{Value, json};
 
 use super::admin::print;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Output, Reader, Wide};
-use crate::cli::signals;
-use crate::cli::units::parse_duration;
-use crate::remote::connect;
 
 /// Acquire, renew and release leases, which carry fencing tokens
 #[derive(Debug, clap::Args)]

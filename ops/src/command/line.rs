@@ -5,10 +5,10 @@ pub(crate) mod guide;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+use ringwood_ops::cli::exit::EXIT_CODES_HELP;
+use ringwood_ops::cli::flags::{Global, lists, parse_name};
+use ringwood_ops::cli::{profile, settings, tls};
 
-use crate::cli::exit::EXIT_CODES_HELP;
-use crate::cli::flags::{Global, lists, parse_name};
-use crate::cli::{profile, settings, tls};
 use crate::command;
 
 const EXAMPLES: &str = "\

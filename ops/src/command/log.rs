@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use ringwood_net::client::FetchError;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_log_name};
+use ringwood_ops::cli::output::{self, Output, Wide};
+use ringwood_ops::cli::signals;
+use ringwood_ops::cli::units::parse_count;
+use ringwood_ops::remote::connect;
 use serde::Serialize;
-
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_log_name};
-use crate::cli::output::{self, Output, Wide};
-use crate::cli::signals;
-use crate::cli::units::parse_count;
-use crate::remote::connect;
 
 use super::accept_loss;
 use super::admin::logs;

@@ -9,7 +9,6 @@ pub(crate) mod bench;
 pub(crate) mod cert;
 pub(crate) mod check;
 pub(crate) mod consumer;
-mod cursor;
 pub(crate) mod dev;
 pub(crate) mod doctor;
 pub(crate) mod dump;

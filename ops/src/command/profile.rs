@@ -3,13 +3,13 @@
 use std::io::{self, Write};
 use std::path::Path;
 
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_name};
+use ringwood_ops::cli::output;
+use ringwood_ops::cli::profile::{self, Profile};
 use serde_json::json;
 
 use super::admin::print;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_name};
-use crate::cli::output;
-use crate::cli::profile::{self, Profile};
 
 /// Save a cluster's endpoints, name and TLS files under a name
 #[derive(Debug, clap::Args)]

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use ringwood_core::id::GroupId;
 use ringwood_core::topology::{KEPT_LABEL, KEPT_SUFFIX};
 use ringwood_net::node::recover::PlannedRecovery;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::parse_name;
+use ringwood_ops::cli::{output, refusal, signals};
+use ringwood_ops::offline::Directory;
+use ringwood_ops::offline::log::Log;
 
 use super::admin::prompt;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::parse_name;
-use crate::cli::{output, refusal, signals};
-use crate::offline::Directory;
-use crate::offline::log::Log;
 
 /// Restart a cluster whose majority is lost for good
 ///

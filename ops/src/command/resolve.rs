@@ -1,13 +1,12 @@
 //! `log resolve`: decides the outcome of records that `append` reported as unknown.
 
 use ringwood_net::client::{FetchError, Receipt, Resolution, ResolveError};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_log_name};
+use ringwood_ops::cli::output::{self, Output, Wide};
+use ringwood_ops::remote::connect;
+use ringwood_ops::transfer::failure::append_failure;
 use serde_json::json;
-
-use super::fence::append_failure;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_log_name};
-use crate::cli::output::{self, Output, Wide};
-use crate::remote::connect;
 
 /// Find out how many records with an unknown outcome are stored
 ///

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Output};
+use ringwood_ops::cli::signals;
+use ringwood_ops::remote::connect;
+use ringwood_ops::remote::survey::{Node, Scrub, Survey};
 use serde::Serialize;
-
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Output};
-use crate::cli::signals;
-use crate::remote::connect;
-use crate::remote::survey::{Node, Scrub, Survey};
 
 use super::status::scrub_cell;
 

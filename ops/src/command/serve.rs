@@ -1,6 +1,8 @@
 //! `serve`: runs one node until it is stopped or fails.
 
 mod check;
+#[cfg(test)]
+mod settings_tests;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,22 +12,20 @@ use std::time::Duration;
 use ringwood_core::shard::Retention;
 use ringwood_core::topology::CATALOG;
 use ringwood_net::config::read_topology;
-
 use ringwood_net::disk::storage_warning;
 use ringwood_net::ring::{IoBackend, Lever, RingOptions, SpinMode};
 use ringwood_net::{Node, NodeBuilder, VoterAddress};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{parse_log_name, parse_name};
+use ringwood_ops::cli::signals::Stop;
+use ringwood_ops::cli::units::{parse_age, parse_duration, parse_size};
+use ringwood_ops::cli::{address, logging, output, refusal, settings};
+use ringwood_ops::remote::survey;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use sd_notify::NotifyState;
 
 use super::init::parse_voter;
 use super::{http, kafka, tls};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{parse_log_name, parse_name};
-use crate::cli::refusal;
-use crate::cli::signals::Stop;
-use crate::cli::units::{parse_age, parse_duration, parse_size};
-use crate::cli::{address, logging, output, settings};
-use crate::remote::survey;
 
 /// The node is polled for failure, because a blocking wait would prevent stopping it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);

@@ -9,19 +9,19 @@ use std::time::{Duration, Instant, SystemTime};
 use ringwood_core::gossip::State;
 use ringwood_net::client::admin::MemberState;
 use ringwood_net::client::{Client, ReplicaState};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Output, Reader, Wide};
+use ringwood_ops::cli::units::{show_duration, show_size};
+use ringwood_ops::cli::{refusal, signals};
+use ringwood_ops::remote::survey::{
+    Capacity, Log, Node, Replica, Retention, Role, Stalls, Survey, Verdict,
+};
+use ringwood_ops::remote::{connect, gossip};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
 use super::admin::op::progress;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Output, Reader, Wide};
-use crate::cli::units::{show_duration, show_size};
-use crate::cli::{refusal, signals};
-use crate::remote::survey::{
-    Capacity, Log, Node, Replica, Retention, Role, Stalls, Survey, Verdict,
-};
-use crate::remote::{connect, gossip};
 use layout::paragraphs;
 
 /// How long a lagging replica or a missing link is watched before it is reported.
@@ -484,8 +484,8 @@ fn or_dash(text: Option<String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::remote::survey::Answer;
-    use crate::remote::survey::tests::{led, survey};
+    use ringwood_ops::remote::survey::Answer;
+    use ringwood_ops::remote::survey::samples::{led, survey};
 
     #[test]
     fn the_page_of_a_thousand_nodes_is_short_and_starts_with_the_problems() {

@@ -1,12 +1,12 @@
 //! `tail`: prints each committed record once, in order, across leader changes.
 
-use super::cursor::{Cursor, Selection, Start};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_log_name};
-use crate::cli::output::Reader;
-use crate::cli::signals;
-use crate::records::Printer;
-use crate::remote::connect;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_log_name};
+use ringwood_ops::cli::output::Reader;
+use ringwood_ops::cli::signals;
+use ringwood_ops::records::Printer;
+use ringwood_ops::remote::connect;
+use ringwood_ops::transfer::cursor::{Cursor, Selection, Start};
 
 /// Follow a log: print records as they are committed
 ///

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use ringwood_kafka::port::{Method, Port};
 use ringwood_net::security::{Tls, TlsMode};
 use ringwood_net::{Node, NodeBuilder};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::output;
+use ringwood_ops::cli::tls::{self, GOSSIP_KEY_FILE};
 
 use super::kafka::Certificate;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::output;
-use crate::cli::tls::{self, GOSSIP_KEY_FILE};
 
 // These replace the global flags of the same names.
 #[derive(Debug, clap::Args)]

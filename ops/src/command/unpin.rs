@@ -3,10 +3,9 @@
 
 use std::path::PathBuf;
 
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::parse_name;
-use crate::cli::output;
-use crate::cli::refusal;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::parse_name;
+use ringwood_ops::cli::{output, refusal};
 
 /// Allow a node that lost its disk to rejoin with a new data directory
 ///

@@ -5,20 +5,18 @@ use std::path::PathBuf;
 use ringwood_core::topology::CATALOG;
 use ringwood_net::config::{ConfigError, Identity, shard_directory};
 use ringwood_net::disk;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_address};
+use ringwood_ops::cli::output::{self, Output, Wide};
+use ringwood_ops::cli::units::show_size;
+use ringwood_ops::cli::{refusal, signals};
+use ringwood_ops::offline::Directory;
+use ringwood_ops::offline::damage::Damage;
+use ringwood_ops::offline::donor::Donors;
+use ringwood_ops::offline::journal::Journal;
+use ringwood_ops::offline::log::Log;
+use ringwood_ops::offline::repair::{NotRepaired, Repaired, Repairer};
 use serde::Serialize;
-
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_address};
-use crate::cli::output::{self, Output, Wide};
-use crate::cli::refusal;
-use crate::cli::signals;
-use crate::cli::units::show_size;
-use crate::offline::Directory;
-use crate::offline::damage::Damage;
-use crate::offline::donor::Donors;
-use crate::offline::journal::Journal;
-use crate::offline::log::Log;
-use crate::offline::repair::{NotRepaired, Repaired, Repairer};
 
 /// Verify all checksums in a stopped node's data directory
 ///

@@ -4,7 +4,7 @@ import globals from "globals";
 export default [
   js.configs.recommended,
   {
-    files: ["src/web/assets/*.js"],
+    files: ["lib/src/web/assets/*.js"],
     languageOptions: { globals: globals.browser },
     rules: {
       // Users' text must never become markup.

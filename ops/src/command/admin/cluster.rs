@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use ringwood_core::topology::Level;
 use ringwood_net::client::admin::Change;
+use ringwood_ops::backup::archive::normalise;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Wide};
+use ringwood_ops::cli::signals;
+use ringwood_ops::cli::units::{parse_duration, parse_rate, show_size};
+use ringwood_ops::remote::connect;
 use serde_json::json;
 
 use super::{Ask, Flags, overview, parse_optional, print, wait_until};
-use crate::backup::archive::normalise;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Wide};
-use crate::cli::signals;
-use crate::cli::units::{parse_duration, parse_rate, show_size};
 use crate::command::init::parse_shards;
-use crate::remote::connect;
 
 /// One value to clap, which gives nested options another meaning.
 type OrOff<T> = Option<T>;

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use ringwood_core::topology::KAFKA_GROUPS_LOG;
 use ringwood_net::client::admin::MemberState;
 use ringwood_net::client::{Client, TransferError};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_log_name, parse_name};
+use ringwood_ops::cli::signals;
+use ringwood_ops::remote::connect::{self, catalog_failure};
+use ringwood_ops::remote::survey::{Role, Survey};
 
 use super::{Ask, Flags, change_json, print, wait_until};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_log_name, parse_name};
-use crate::cli::signals;
-use crate::remote::connect::{self, catalog_failure};
-use crate::remote::survey::{Role, Survey};
 
 /// Choose which nodes lead the logs
 #[derive(Debug, clap::Args)]

@@ -8,16 +8,16 @@ use ringwood_core::limits::RECORD_SIZE_MAX;
 use ringwood_core::log::transactions::OpenTransaction;
 use ringwood_net::client::Client;
 use ringwood_net::client::admin::{Change, LogOptions, LogView, Overview};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_log_name};
+use ringwood_ops::cli::output::{self, Wide};
+use ringwood_ops::cli::units::{parse_age, parse_size, show_size};
+use ringwood_ops::remote::connect::{self, catalog_failure};
+use ringwood_ops::remote::survey::{Log, Retention};
+use ringwood_ops::remote::topic::{gap_warnings, refuse_topics};
 use serde_json::{Value, json};
 
 use super::{Ask, Flags, overview_with_sizes, parse_optional, print, wait_until};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_log_name};
-use crate::cli::output::{self, Wide};
-use crate::cli::units::{parse_age, parse_size, show_size};
-use crate::remote::connect::{self, catalog_failure};
-use crate::remote::survey::{Log, Retention};
-use crate::remote::topic::{gap_warnings, refuse_topics};
 
 const TRANSACTIONS_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -1,14 +1,14 @@
 //! `member`: lists, adds, removes and replaces nodes.
 
 use ringwood_net::client::admin::{Change, MemberState, MemberView, Overview};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_address, parse_name};
+use ringwood_ops::cli::output::{self, Wide};
+use ringwood_ops::cli::signals;
+use ringwood_ops::remote::connect;
 use serde_json::{Value, json};
 
 use super::{Ask, Flags, history, op, overview, print};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_address, parse_name};
-use crate::cli::output::{self, Wide};
-use crate::cli::signals;
-use crate::remote::connect;
 
 /// In a larger cluster, the table omits the nodes that are active and alive.
 const ROW_COUNT_MAX: usize = 50;

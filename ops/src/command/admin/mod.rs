@@ -17,13 +17,12 @@ use ringwood_net::client::admin::{
     Change, Check, Operation, OperationState, Overview, Plan, Tolerance,
 };
 use ringwood_net::client::{CatalogError, Client};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Output, Wide};
+use ringwood_ops::cli::units::show_size;
+use ringwood_ops::remote::connect::catalog_failure;
 use serde_json::{Value, json};
-
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Output, Wide};
-use crate::cli::units::show_size;
-use crate::remote::connect::catalog_failure;
 
 /// Flags of every change.
 #[derive(Clone, Copy, Debug, clap::Args)]

@@ -2,13 +2,13 @@
 
 use ringwood_net::client::CatalogError;
 use ringwood_net::client::admin::{Change, Check};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_name};
+use ringwood_ops::cli::signals;
+use ringwood_ops::remote::connect::{self, catalog_failure};
 use serde_json::json;
 
 use super::{Ask, Flags, print, wait_until};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_name};
-use crate::cli::signals;
-use crate::remote::connect::{self, catalog_failure};
 
 /// Prepare a node for a restart or maintenance
 #[derive(Debug, clap::Args)]

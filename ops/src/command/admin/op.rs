@@ -5,15 +5,15 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use indicatif::{ProgressBar, ProgressStyle};
 use ringwood_net::client::admin::{Change, Operation, OperationState};
 use ringwood_net::client::{CatalogError, Client};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Wide};
+use ringwood_ops::cli::signals;
+use ringwood_ops::cli::units::show_size;
+use ringwood_ops::remote::connect::{self, catalog_failure};
 use serde_json::{Value, json};
 
 use super::{Ask, Flags, history, print};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Wide};
-use crate::cli::signals;
-use crate::cli::units::show_size;
-use crate::remote::connect::{self, catalog_failure};
 
 /// Without a terminal, progress is printed at most this often.
 const LINE_INTERVAL: Duration = Duration::from_secs(2);

@@ -6,16 +6,16 @@ use std::ops::Range;
 use ringwood_kafka::topic::{self, Edit, Planner, Replicas, Topic};
 use ringwood_net::client::Client;
 use ringwood_net::client::admin::{Change, Overview, Plan};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Wide};
+use ringwood_ops::cli::units::{parse_age, parse_count, parse_size};
+use ringwood_ops::cli::{refusal, signals};
+use ringwood_ops::remote::connect::{self, catalog_failure};
+use ringwood_ops::remote::topic::{Partitions, gap_warnings, parse_topic, unknown_topic};
 use serde_json::{Value, json};
 
 use super::{Ask, Flags, logs, overview, overview_with_sizes, print};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Wide};
-use crate::cli::units::{parse_age, parse_count, parse_size};
-use crate::cli::{refusal, signals};
-use crate::remote::connect::{self, catalog_failure};
-use crate::remote::topic::{Partitions, gap_warnings, parse_topic, unknown_topic};
 
 type Settings = BTreeMap<String, String>;
 

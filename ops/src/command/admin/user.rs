@@ -10,14 +10,14 @@ use ringwood_core::catalog::access::{
 use ringwood_net::client::admin::Change;
 use ringwood_net::clock;
 use ringwood_net::security::{Grant, Resource, Right};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Output};
+use ringwood_ops::cli::signals;
+use ringwood_ops::remote::connect::{self, catalog_failure};
 use serde_json::json;
 
 use super::{Ask, Flags, print};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Output};
-use crate::cli::signals;
-use crate::remote::connect::{self, catalog_failure};
 
 const PASSWORD_SIZE_MAX: usize = 1024;
 

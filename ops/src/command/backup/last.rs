@@ -6,9 +6,8 @@ use ringwood_core::lease::{LeaseRefusal, Owner, TTL_MAX};
 use ringwood_net::client::Client;
 use ringwood_net::client::lease::LeaseError;
 use ringwood_net::node::observe::LAST_BACKUP_LEASE;
+use ringwood_ops::cli::output;
 use tokio::time::timeout;
-
-use crate::cli::output;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -4,17 +4,17 @@ use std::io::IsTerminal;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use ringwood_ops::backup::inventory::{Inventory, Sizes};
+use ringwood_ops::backup::manifest::{self, show_time};
+use ringwood_ops::backup::prune::{self, Keep};
+use ringwood_ops::backup::store::Store;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Output, Wide};
+use ringwood_ops::cli::units::parse_age;
 use serde_json::json;
 
 use super::{show, timeout, warn};
-use crate::backup::inventory::{Inventory, Sizes};
-use crate::backup::manifest::{self, show_time};
-use crate::backup::prune::{self, Keep};
-use crate::backup::store::Store;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Output, Wide};
-use crate::cli::units::parse_age;
 use crate::command::admin::print;
 
 #[derive(Debug, clap::Args)]

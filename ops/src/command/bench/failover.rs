@@ -16,20 +16,20 @@ use ringwood_core::id::Nanos;
 use ringwood_net::client::Client;
 use ringwood_net::clock;
 use ringwood_net::ring::SpinMode;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output;
+use ringwood_ops::cli::signals::Stop;
+use ringwood_ops::cli::units::{count_in, parse_duration};
+use ringwood_ops::local::children::{Children, ChildrenOptions};
+use ringwood_ops::local::home::{self, Scratch};
+use ringwood_ops::remote::connect;
+use ringwood_ops::remote::election::ElectionWatch;
+use ringwood_ops::remote::survey::Survey;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::election::ElectionWatch;
 use super::frozen_disk::{self, FrozenDisk};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output;
-use crate::cli::signals::Stop;
-use crate::cli::units::{count_in, parse_duration};
 use crate::command::bench;
-use crate::local::children::{Children, ChildrenOptions};
-use crate::local::home::{self, Scratch};
-use crate::remote::connect;
-use crate::remote::survey::Survey;
 
 const LOG: &str = "log-0";
 

@@ -9,8 +9,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::output;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::output;
 
 /// Ignores signals, so that a thaw always follows the freeze.
 const HELPER: &str = "trap '' HUP INT PIPE TERM

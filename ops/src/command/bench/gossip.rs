@@ -1,12 +1,11 @@
 //! `bench gossip`: flags and output of the gossip benchmark.
 
 use ringwood_bench::gossip::{self, Plan};
-
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Output};
-use crate::cli::signals;
-use crate::cli::units::count_in;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Output};
+use ringwood_ops::cli::signals;
+use ringwood_ops::cli::units::count_in;
 
 /// Measure gossip load, crash detection and false alarms
 ///

@@ -12,17 +12,17 @@ use ringwood_bench::target::ClusterTarget;
 use ringwood_bench::workload::{DRAIN, Mode, Plan};
 use ringwood_net::client::Client;
 use ringwood_net::ring::{Lever, Ring, RingOptions, SpinMode};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output;
+use ringwood_ops::cli::signals::Stop;
+use ringwood_ops::cli::units::count_in;
+use ringwood_ops::local::children::{Children, ChildrenOptions};
+use ringwood_ops::local::home::{Scratch, addresses};
+use ringwood_ops::remote::connect;
 use tokio::time::timeout;
 
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output;
-use crate::cli::signals::Stop;
-use crate::cli::units::count_in;
 use crate::command::{bench, dev};
-use crate::local::children::{Children, ChildrenOptions};
-use crate::local::home::{Scratch, addresses};
-use crate::remote::connect;
 
 const LOG: &str = "log-0";
 

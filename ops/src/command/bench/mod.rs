@@ -1,7 +1,6 @@
 //! `bench`: turns flags into a load for `ringwood-bench`, and prints the report. The client and the
 //! load generator share this thread.
 
-mod election;
 mod failover;
 mod frozen_disk;
 mod gossip;
@@ -33,27 +32,24 @@ use ringwood_bench::readers::{ReadFrom, Readers};
 use ringwood_bench::repeats::Repeats;
 use ringwood_bench::report::Report;
 use ringwood_bench::schedule::{Arrivals, RATE_MAX, Window};
-
 use ringwood_bench::sweep::{Ladder, Sweep};
 use ringwood_bench::workload::{Mode, Plan};
 use ringwood_core::limits::GROUP_COUNT_MAX;
 use ringwood_net::client::NotCommittedReason;
 use ringwood_net::clock;
 use ringwood_net::ring::SpinMode;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_log_name};
+use ringwood_ops::cli::output::{self, Output};
+use ringwood_ops::cli::units::{count_in, parse_duration};
+use ringwood_ops::cli::{address, refusal, signals};
+use ringwood_ops::remote::connect;
 use serde::Serialize;
 
 use self::target::{Target, parse_batch_size};
-use crate::cli::address;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_log_name};
-use crate::cli::output::{self, Output};
-use crate::cli::refusal;
-use crate::cli::signals;
-use crate::cli::units::{count_in, parse_duration};
 use crate::command::bench::parse::{
     ArrivalPattern, parse_arrivals, parse_ladder, parse_objective, parse_payload, parse_read_from,
 };
-use crate::remote::connect;
 
 /// Higher concurrency only lengthens queues.
 const CONCURRENCY_MAX: u64 = 1 << 20;

@@ -9,9 +9,8 @@ use ringwood_bench::readers::ReadFrom;
 use ringwood_bench::schedule::BURST_SIZE_MAX;
 use ringwood_bench::sweep::{Ladder, Rung};
 use ringwood_core::id::Nanos;
-
-use crate::cli::flags::lists;
-use crate::cli::units::{parse_count, parse_duration, parse_size};
+use ringwood_ops::cli::flags::lists;
+use ringwood_ops::cli::units::{parse_count, parse_duration, parse_size};
 
 /// The percentiles that an objective may name.
 const PERCENTILES: [(&str, Share); 5] = [

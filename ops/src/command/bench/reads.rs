@@ -3,13 +3,12 @@
 use std::fmt;
 use std::time::Instant;
 
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::{Global, parse_log_name};
+use ringwood_ops::cli::signals;
+use ringwood_ops::cli::units::count_in;
+use ringwood_ops::remote::connect;
 use serde::Serialize;
-
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::{Global, parse_log_name};
-use crate::cli::signals;
-use crate::cli::units::count_in;
-use crate::remote::connect;
 
 /// Consecutive reads of one kind. The first batch of each kind is a warm-up.
 const BATCH_COUNT: usize = 100;

@@ -14,18 +14,17 @@ use ringwood_bench::floor::{self, FloorOptions};
 use ringwood_bench::floor_report::FloorReport;
 use ringwood_bench::html::Html;
 use ringwood_net::client::Client;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::signals::Stop;
+use ringwood_ops::cli::{address, output};
+use ringwood_ops::local::children::{Children, ChildrenOptions};
+use ringwood_ops::local::home::{Scratch, addresses};
+use ringwood_ops::remote::connect;
 
-use crate::cli::address;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output;
-use crate::cli::signals::Stop;
 use crate::command::bench::target::Target;
 use crate::command::bench::{self, Bench};
 use crate::command::dev;
-use crate::local::children::{Children, ChildrenOptions};
-use crate::local::home::{Scratch, addresses};
-use crate::remote::connect;
 
 /// The default log of `bench`.
 const LOG: &str = "log-0";

@@ -4,14 +4,14 @@ use ringwood_bench::environment::Environment;
 use ringwood_net::client::admin::{Check, LogOptions};
 use ringwood_net::client::{CatalogError, Client};
 use ringwood_net::clock;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output;
+use ringwood_ops::cli::signals::Stop;
+use ringwood_ops::remote::connect;
 
 use super::target::Target;
 use super::{Args, Bench};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output;
-use crate::cli::signals::Stop;
-use crate::remote::connect;
 
 /// A name that no other log starts with.
 pub(super) fn prefix() -> String {

@@ -8,15 +8,15 @@ use ringwood_bench::target::ClusterTarget;
 use ringwood_bench::workload::{Measured, Plan};
 use ringwood_net::client::admin::LogOptions;
 use ringwood_net::client::{AppendError, Client, NodeReport};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output;
+use ringwood_ops::cli::units::parse_size;
+use ringwood_ops::remote::connect;
+use ringwood_ops::transfer::failure::append_failure;
 
 use super::Args;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output;
-use crate::cli::units::parse_size;
 use crate::command::dev;
-use crate::command::fence::append_failure;
-use crate::remote::connect;
 
 /// Kafka's default limit.
 const BATCH_SIZE_MAX: u64 = 1 << 20;

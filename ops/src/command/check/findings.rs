@@ -7,11 +7,10 @@ use ringwood_bench::objective::Objective;
 use ringwood_bench::report::Report as Run;
 use ringwood_core::frame::code::Stage;
 use ringwood_core::id::Nanos;
-
-use crate::cli::finding::{Finding, State};
-use crate::cli::output::Wide;
-use crate::cli::units::{show_duration, show_size};
-use crate::remote::survey::Survey;
+use ringwood_ops::cli::finding::{Finding, State};
+use ringwood_ops::cli::output::Wide;
+use ringwood_ops::cli::units::{show_duration, show_size};
+use ringwood_ops::remote::survey::Survey;
 
 /// Warning threshold for the mean durable write.
 const WRITE_SLOW_US: f64 = 5_000.0;
@@ -234,7 +233,7 @@ mod tests {
     use ringwood_bench::histogram::Share;
 
     use super::*;
-    use crate::remote::survey::tests::{led, survey};
+    use ringwood_ops::remote::survey::samples::{led, survey};
 
     fn span(mean_us: f64) -> StageSpan {
         StageSpan {

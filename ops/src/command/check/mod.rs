@@ -20,17 +20,17 @@ use ringwood_core::id::Nanos;
 use ringwood_net::client::{Client, FetchError, NodeReport, ReadMode};
 use ringwood_net::clock;
 use ringwood_net::ring::SpinMode;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::finding::{self, Finding, State};
+use ringwood_ops::cli::flags::{Global, parse_log_name};
+use ringwood_ops::cli::output;
+use ringwood_ops::cli::signals::Stop;
+use ringwood_ops::cli::units::{count_in, show_duration};
+use ringwood_ops::remote::connect;
 use serde::Serialize;
 
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::finding::{self, Finding, State};
-use crate::cli::flags::{Global, parse_log_name};
-use crate::cli::output;
-use crate::cli::signals::Stop;
-use crate::cli::units::{count_in, show_duration};
 use crate::command::bench;
 use crate::command::bench::parse::parse_objective;
-use crate::remote::connect;
 use findings::Disk;
 
 /// The default log for test records, used only if it is empty.

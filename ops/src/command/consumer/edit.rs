@@ -6,19 +6,19 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use ringwood_kafka::topic::log_name;
 use ringwood_kafka::{ConsumerGroup, EditError, GroupEdit, Seek, edit_group};
 use ringwood_net::client::{AppendError, Client, NotCommittedReason};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Wide};
+use ringwood_ops::cli::time::parse_time;
+use ringwood_ops::cli::units::parse_count;
+use ringwood_ops::remote::connect;
+use ringwood_ops::remote::topic::{PARALLEL_COUNT, Partitions, parse_topic};
+use ringwood_ops::transfer::cursor::{Start, parse_start};
+use ringwood_ops::transfer::failure::append_failure;
 use serde_json::{Value, json};
 
 use super::{GROUPS_LOG, number, unknown_group};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Wide};
-use crate::cli::time::parse_time;
-use crate::cli::units::parse_count;
 use crate::command::admin::{Ask, Flags, print};
-use crate::command::cursor::{Start, parse_start};
-use crate::command::fence::append_failure;
-use crate::remote::connect;
-use crate::remote::topic::{PARALLEL_COUNT, Partitions, parse_topic};
 
 /// Move the offsets of a group that has no members
 ///

@@ -4,14 +4,14 @@ mod edit;
 
 use ringwood_kafka::ConsumerGroup;
 use ringwood_net::client::FetchError;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Wide};
+use ringwood_ops::cli::signals;
+use ringwood_ops::remote::connect;
 use serde_json::{Value, json};
 
 use super::admin::print;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Wide};
-use crate::cli::signals;
-use crate::remote::connect;
 
 /// How errors name `__kafka_groups`.
 const GROUPS_LOG: &str = "the log of consumer groups";

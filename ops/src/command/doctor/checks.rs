@@ -11,10 +11,9 @@ use ringwood_core::limits::{CLIENT_COUNT_MAX, STRANGER_COUNT_MAX};
 use ringwood_net::MemoryLock;
 use ringwood_net::disk::{DiskError, storage_warning};
 use ringwood_net::ring::{IoBackend, Lever, Ring, RingOptions, Use};
+use ringwood_ops::cli::exit::Failure;
+use ringwood_ops::cli::finding::{Finding, State};
 use rustix::process::{Resource, getrlimit};
-
-use crate::cli::exit::Failure;
-use crate::cli::finding::{Finding, State};
 
 /// The oldest kernel with the required io_uring features.
 const KERNEL_MIN: (u32, u32) = (6, 1);
@@ -69,7 +68,7 @@ pub(super) fn kernel(release: &str) -> Finding {
 pub(super) fn io_uring() -> Finding {
     let ring = match Ring::with_backend(&RingOptions::default(), IoBackend::Auto) {
         Ok(ring) => ring,
-        Err(error) => return of_failure("io_uring", &crate::cli::refusal::of_ring(&error)),
+        Err(error) => return of_failure("io_uring", &ringwood_ops::cli::refusal::of_ring(&error)),
     };
     if let Some(cause) = ring.probe().fallback_cause().map(ToString::to_string) {
         let (cause, fix) = cause
@@ -224,7 +223,7 @@ pub(super) fn disk(dir: &Path) -> Result<(Finding, Option<Floor>), FloorError> {
             None,
         ),
         Err(FloorError::Disk(error)) => (
-            of_failure("disk", &crate::cli::refusal::of_disk(&error)),
+            of_failure("disk", &ringwood_ops::cli::refusal::of_disk(&error)),
             None,
         ),
         Err(error) => return Err(error),

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use ringwood_bench::environment::Environment;
 use ringwood_bench::floor::Floor;
 use ringwood_bench::histogram::micros;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::finding::{self, Finding, State};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::signals;
 use serde::Serialize;
 
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::finding::{self, Finding, State};
-use crate::cli::flags::Global;
-use crate::cli::signals;
 use crate::command::bench::floor_failure;
 
 /// Check whether this machine is suitable for a node

@@ -13,17 +13,17 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use ringwood_net::client::lease::Lease;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::signals::{Stop, StopSignal};
+use ringwood_ops::cli::units::parse_duration;
+use ringwood_ops::cli::{output, streams};
+use ringwood_ops::remote::connect;
 use rustix::process::Pid;
 
 use self::descendants::Descendants;
 use self::watchdog::{KILLED, Order, Report};
 use super::serve::{is_bound_to, parse_pid};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::signals::{Stop, StopSignal};
-use crate::cli::units::parse_duration;
-use crate::cli::{output, streams};
-use crate::remote::connect;
 
 /// The command gets this fraction of the TTL between SIGTERM and SIGKILL.
 const GRACE_DIVISOR: u32 = 10;
@@ -116,7 +116,7 @@ async fn supervise(
     let mut program = helper("--watchdog", &args.command);
     program
         // The variables below include what a profile has supplied.
-        .env_remove(crate::cli::profile::VARIABLE)
+        .env_remove(ringwood_ops::cli::profile::VARIABLE)
         .env("RINGWOOD_TOKEN", token.to_string())
         .env("RINGWOOD_ENDPOINTS", global.endpoints.join(","))
         .envs(global.cluster.iter().map(|name| ("RINGWOOD_CLUSTER", name)))

@@ -5,14 +5,14 @@ use std::path::Path;
 use ringwood_core::log::block::BlockHeader;
 use ringwood_core::log::offline::{ItemSeen, Piece, What};
 use ringwood_core::log::segment::SegmentHeader;
+use ringwood_ops::cli::exit::Failure;
+use ringwood_ops::cli::output::Wide;
+use ringwood_ops::cli::units::show_size;
+use ringwood_ops::offline::damage::{Damage, describe_fault};
+use ringwood_ops::offline::{FileKind, OpenFile};
 use serde::Serialize;
 
-use crate::cli::exit::Failure;
-use crate::cli::output::Wide;
-use crate::cli::units::show_size;
 use crate::command::verify::damage_table;
-use crate::offline::damage::{Damage, describe_fault};
-use crate::offline::{FileKind, OpenFile};
 
 /// A file as JSON.
 #[derive(Debug, Default, Serialize)]

@@ -7,12 +7,12 @@ use ringwood_core::log::node_tag_of;
 use ringwood_core::log::persist::PersistRecord;
 use ringwood_core::log::pins::{PINS_FILE_SIZE, Pin, Pins, Start};
 use ringwood_net::disk::{PERSIST_FILE, PINS_FILE};
+use ringwood_ops::cli::output::{self, Wide};
+use ringwood_ops::offline::damage::{Damage, describe_fault, describe_torn_sector};
+use ringwood_ops::offline::{OpenFile, identity_near};
 use serde::Serialize;
 
 use super::PlaceReport;
-use crate::cli::output::{self, Wide};
-use crate::offline::damage::{Damage, describe_fault, describe_torn_sector};
-use crate::offline::{OpenFile, identity_near};
 
 /// The contents of the newer copy.
 #[derive(Debug, Serialize)]

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use ringwood_core::lease::TEXT_SIZE_MAX;
 use ringwood_kafka::port::{DEFAULT, Method, Port};
+use ringwood_ops::cli::address;
+use ringwood_ops::cli::exit::{Exit, Failure};
 
 use super::certificate::{Certificate, Served};
-use crate::cli::address;
-use crate::cli::exit::{Exit, Failure};
 
 /// With the default one. Each has a lease and a metric.
 const LISTENER_COUNT_MAX: usize = 8;

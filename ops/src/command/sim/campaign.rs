@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use ringwood_core::sim::{self, Failure, Marks, Report};
+use ringwood_ops::cli::panics;
 
 use super::Overrides;
-use crate::cli::panics;
 
 /// Refresh interval of the progress bar.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);

@@ -18,18 +18,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use ringwood_core::bugs::Bug;
 use ringwood_core::id::Nanos;
 use ringwood_core::sim::{self, Failure, Report, Shrunk, Swarm};
+use ringwood_ops::cli::exit::{self, Exit};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{self, Output, Wide};
+use ringwood_ops::cli::units::{count_in, parse_duration, show_duration};
+use ringwood_ops::cli::{address, panics, signals};
 use serde::Serialize;
 
 use super::http::parse_host;
 use super::init::parse_shards;
-use crate::cli::address;
-use crate::cli::exit::{self, Exit};
-use crate::cli::flags::Global;
-use crate::cli::output::{self, Output, Wide};
-use crate::cli::panics;
-use crate::cli::signals;
-use crate::cli::units::{count_in, parse_duration, show_duration};
-
 use campaign::{Campaign, Totals};
 use trace::{JsonLines, Subject, TextTrace};
 

@@ -2,12 +2,12 @@
 
 use ringwood_core::sim::Sink;
 use ringwood_core::sim::scenario::{self, Scenario};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::output::{self, Output};
+use ringwood_ops::cli::panics;
 use serde::Serialize;
 
 use super::trace::{self, Subject};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::output::{self, Output};
-use crate::cli::panics;
 
 #[derive(Serialize)]
 struct ListDocument {

@@ -6,11 +6,10 @@ use std::fmt;
 use std::io::{self, BufWriter, Write};
 
 use ringwood_core::sim::{Lane, Record, Sink, Swarm};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::output::{self, Output, Wide};
+use ringwood_ops::cli::panics;
 use serde::Serialize;
-
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::output::{self, Output, Wide};
-use crate::cli::panics;
 
 /// The run being traced.
 #[derive(Clone, Copy, Debug)]

@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::output;
-use crate::cli::signals::Stop;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::output;
+use ringwood_ops::cli::signals::Stop;
+use ringwood_ops::web::simulator;
+
 use crate::command::http;
-use crate::web::simulator;
 
 pub(super) async fn run(address: SocketAddr, hosts: Vec<String>) -> Result<Exit, Failure> {
     let mut stop = Stop::listen()?;

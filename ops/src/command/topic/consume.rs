@@ -5,16 +5,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use ringwood_net::client::StoredMessage;
-
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
-use crate::cli::output::{Output, Reader};
-use crate::cli::signals;
-use crate::cli::template::{Template, parse_delimiter};
-use crate::command::cursor::{Cursor, Quota, Selection, Start};
-use crate::records::Printer;
-use crate::remote::connect;
-use crate::remote::topic::{PARALLEL_COUNT, Partitions, parse_topic};
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output::{Output, Reader};
+use ringwood_ops::cli::signals;
+use ringwood_ops::cli::template::{Template, parse_delimiter};
+use ringwood_ops::records::Printer;
+use ringwood_ops::remote::connect;
+use ringwood_ops::remote::topic::{PARALLEL_COUNT, Partitions, parse_topic};
+use ringwood_ops::transfer::cursor::{Cursor, Quota, Selection, Start};
 
 /// How often a follower looks for new partitions, which needs no request.
 const GROWTH_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,9 +3,10 @@
 mod consume;
 mod produce;
 
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+
 use super::admin::topics;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::flags::Global;
 
 /// Create, list, change and delete Kafka topics, and write and read their records
 ///

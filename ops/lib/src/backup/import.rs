@@ -1,0 +1,274 @@
+//! Restores a log or a topic into a running cluster.
+//!
+//! The new logs are marked as being restored, so that their clients wait. All marks go in one change, once
+//! every log is complete. A repeated run continues marked logs at their ends.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+
+use futures_util::TryStreamExt;
+use ringwood_core::archive::{Import, closing_blocks};
+use ringwood_core::catalog::{Change, LogOptions, MemberState};
+use ringwood_core::compaction::Restoration;
+use ringwood_core::id::GroupId;
+use ringwood_core::log::block::Block;
+use ringwood_core::topology::{KAFKA_GROUPS_LOG, Log, Topology};
+use ringwood_kafka::topic::{check_topic, log_name, partition_of};
+use ringwood_net::client::{CatalogError, Client};
+
+use super::read::{Backup, blocks};
+use crate::cli::exit::{Exit, Failure};
+use crate::remote::connect::catalog_failure;
+
+/// The offsets below a log's start that one step skips.
+const SKIPPED_COUNT_MAX: u64 = 1 << 30;
+
+/// A log of the backup, and its name in the cluster.
+pub struct Target<'a> {
+    pub group: GroupId,
+    pub name: String,
+    log: &'a Log,
+}
+
+/// The log with this name, or else the partitions of that topic.
+pub fn select<'a>(
+    backup: &'a Backup,
+    name: &str,
+    new_name: &str,
+) -> Result<Vec<Target<'a>>, Failure> {
+    if [name, new_name].contains(&KAFKA_GROUPS_LOG) {
+        let cause = format!("{KAFKA_GROUPS_LOG} can be restored only with its cluster");
+        return Err(Failure::new(Exit::Refused, cause).fix("use 'ringwood backup restore'"));
+    }
+    let find = |old: &str, name: String| {
+        let mut logs = backup.catalog.topology().logs.iter();
+        logs.find(|(_, log)| log.name == old)
+            .map(|(&group, log)| Target { group, name, log })
+    };
+    if let Some(target) = find(name, new_name.into()) {
+        return Ok(vec![target]);
+    }
+    let targets =
+        Vec::from_iter((0..).map_while(|it| find(&log_name(name, it), log_name(new_name, it))));
+    if targets.is_empty() {
+        let cause = format!(
+            "backup {} has no log or topic {name}",
+            backup.manifest.name()
+        );
+        return Err(Failure::new(Exit::Refused, cause)
+            .fix("choose an earlier one with --id; see 'ringwood backup list'"));
+    }
+    check_topic(new_name).map_err(|it| Failure::new(Exit::Usage, it))?;
+    Ok(targets)
+}
+
+/// Returns the bytes that it has sent. It drops the `targets` that an earlier run has finished.
+pub async fn restore(
+    client: &Client,
+    backup: &Backup,
+    targets: &mut Vec<Target<'_>>,
+    warnings: &mut Vec<String>,
+) -> Result<u64, Failure> {
+    let source = backup.source(&targets[0].log.name, &targets[0].name);
+    let topic = |name| partition_of(name).map(|(topic, _)| topic);
+    let left_out = backup.manifest.left_out.iter();
+    let left_out =
+        left_out.filter(|it| topic(it).is_some() && topic(it) == topic(&targets[0].log.name));
+    warnings.extend(left_out.map(|it| format!("the backup has left out partition {it}")));
+    let catalog = client.catalog().await.map_err(catalog_failure)?;
+    let existing = BTreeMap::from_iter(catalog.topology().logs.values().map(|it| (&it.name, it)));
+    let mark = |it: &Target<'_>| existing.get(&it.name).map(|log| log.restoring);
+    if targets.iter().any(|it| mark(it) == Some(Some(source))) {
+        let finished = targets.extract_if(.., |it| mark(it) == Some(None));
+        warnings.extend(finished.map(|it| format!("{} exists, and stays as it is", it.name)));
+    }
+    let (targets, has_archive) = (&targets[..], catalog.topology().archive.is_some());
+    let mut groups = targets
+        .iter()
+        .flat_map(|it| it.log.kept.into_iter().chain([it.group]));
+    groups.try_for_each(|it| backup.check(it))?;
+    create(client, catalog.topology(), targets, source).await?;
+    if !has_archive && targets.iter().any(|it| it.log.tiering.is_on()) {
+        warnings.push("the cluster has no archive, so all records stay on the disks; once it has one, check that the log has --tier".into());
+    }
+    let alter = async |targets: &[Target<'_>], options| {
+        let names = targets.iter().map(|it| it.name.clone()).collect();
+        client
+            .apply(&Change::AlterLogs(names, options))
+            .await
+            .map_err(unfinished)
+    };
+    // A log that has its settings keeps them, because an operator may have changed them since.
+    let is_blank = |it: &Target<'_>| {
+        existing.get(&it.name).is_none_or(|log| {
+            LogOptions::like(log) == LogOptions::like(&Log::default())
+                || it.log.kept.is_some() && log.kept.is_none()
+        })
+    };
+    let settings = |it: &Target<'_>| {
+        (
+            LogOptions::like(it.log),
+            it.log.kept.is_some(),
+            is_blank(it),
+        )
+    };
+    for alike in targets.chunk_by(|a, b| settings(a) == settings(b)) {
+        let ((options, has_kept, is_blank), log) = (settings(&alike[0]), alike[0].log);
+        if is_blank {
+            let options = options.tier(has_archive && log.tiering.is_on());
+            alter(alike, options.compact(has_kept)).await?;
+        }
+        if has_kept && !log.compaction.is_on() {
+            alter(alike, LogOptions::default().compact(false)).await?;
+        }
+    }
+    let (catalog, mut size) = (client.catalog().await.map_err(unfinished)?, 0);
+    for it in targets {
+        let found = catalog
+            .topology()
+            .logs
+            .iter()
+            .find(|(_, log)| log.name == it.name);
+        let deleted = || Failure::new(Exit::Refused, format!("{} was deleted meanwhile", it.name));
+        let (&group, log) = found.ok_or_else(deleted)?;
+        let (end, mut fence) = (
+            backup.manifest.logs[&it.group].end,
+            backup.manifest.logs[&it.group].fence,
+        );
+        if catalog.last_token() < fence && fence <= backup.catalog.last_token() {
+            warnings.push(format!(
+                "{} loses its fencing token {fence}, which this cluster's leases have not reached",
+                it.name
+            ));
+            fence = 0;
+        }
+        alter(
+            std::slice::from_ref(it),
+            LogOptions::default().restored_end(end),
+        )
+        .await?;
+        for (from, to) in it
+            .log
+            .kept
+            .zip(log.kept)
+            .into_iter()
+            .chain([(it.group, group)])
+        {
+            size += copy(client, backup, from, to, source, fence).await?;
+        }
+    }
+    alter(targets, LogOptions::default().restoring(None)).await?;
+    Ok(size)
+}
+
+fn unfinished(error: CatalogError) -> Failure {
+    catalog_failure(error).fix("check 'ringwood status', then repeat the command with the same --id, which continues the restore")
+}
+
+/// Creates the logs, unless an earlier run has.
+async fn create(
+    client: &Client,
+    topology: &Topology,
+    targets: &[Target<'_>],
+    source: u64,
+) -> Result<(), Failure> {
+    let first = targets[0].log;
+    let mut names = Vec::from_iter(targets.iter().map(|it| it.name.clone()));
+    // A log with the next number would become a partition of the topic.
+    let topic = partition_of(&names[0]).filter(|_| names.len() > 1);
+    let next = topic.map(|(topic, _)| log_name(topic, names.len() as i32));
+    for log in topology
+        .logs
+        .values()
+        .filter(|it| it.restoring == Some(source))
+    {
+        names.retain(|it| *it != log.name);
+    }
+    let next = next.filter(|_| names.len() == targets.len());
+    for log in topology.logs.values() {
+        if names.iter().chain(&next).any(|it| *it == log.name) {
+            let (cause, fix) = match log.restoring {
+                Some(_) => (
+                    "is being restored from another backup or log",
+                    "repeat that restore with its --id, or delete it",
+                ),
+                None => ("exists", "give a new name with --as, or delete it"),
+            };
+            return Err(Failure::new(Exit::Refused, format!("log {} {cause}", log.name)).fix(fix));
+        }
+    }
+    if !names.is_empty() {
+        let members = client.overview().await.map_err(catalog_failure)?.members;
+        let members = members
+            .iter()
+            .filter(|it| !matches!(it.state, MemberState::Joining | MemberState::Leaving));
+        let (mut options, count) = (
+            LogOptions::default(),
+            first.wanted.map_or(first.voters.len(), usize::from),
+        );
+        if count <= members.count() {
+            options = options.replicas(count).spare(first.has_spare);
+        }
+        let settings = first
+            .settings
+            .iter()
+            .map(|(name, value)| (name.clone(), Some(value.clone())));
+        let change = Change::CreateLogs(names, options.restoring(Some(source)))
+            .with_settings(settings.collect());
+        client.apply(&change).await.map_err(catalog_failure)?;
+    }
+    Ok(())
+}
+
+async fn copy(
+    client: &Client,
+    backup: &Backup,
+    from: GroupId,
+    group: GroupId,
+    source: u64,
+    fence_max: u64,
+) -> Result<u64, Failure> {
+    let (copy, mut node, mut size) = (&backup.manifest.logs[&from], 0, 0);
+    let mut send = async |blocks: &[Block<'_>], first: u64| {
+        let (start, fence) = (copy.start, copy.fence.min(fence_max));
+        let request = Import {
+            group,
+            source,
+            first,
+            start,
+            fence,
+        };
+        let end = blocks
+            .last()
+            .map_or(first, |it| it.header().next_offset().0);
+        let blocks = Vec::from_iter(blocks.iter().map(Block::bytes));
+        client
+            .import(request, &blocks, end, &mut node)
+            .await
+            .map_err(unfinished)
+    };
+    let mut end = send(&[], 0).await?;
+    while end < copy.first() {
+        end = send(&[], copy.first().min(end + SKIPPED_COUNT_MAX)).await?;
+    }
+    // A kept log's new manifest depends on all its blocks.
+    let mut kept = backup.catalog.topology().logs[&from]
+        .is_kept()
+        .then(Restoration::default);
+    let mut objects = pin!(backup.read([from].into_iter(), if kept.is_some() { 0 } else { end }));
+    while let Some(bytes) = objects.try_next().await? {
+        let blocks = blocks(&bytes);
+        kept.iter_mut()
+            .for_each(|kept| blocks.iter().for_each(|it| kept.push(it)));
+        send(&blocks, 0).await?;
+        size += bytes.len() as u64;
+    }
+    let closing = closing_blocks(
+        copy.end,
+        kept.and_then(Restoration::finish),
+        &copy.open(),
+        &copy.committed,
+    );
+    send(&blocks(&closing.concat()), 0).await?;
+    Ok(size)
+}

@@ -1,0 +1,155 @@
+//! Finds the objects that backups need, and checks that the location has them. It reads no records.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use ringwood_core::archive::{Chain, Error, Link, Objects};
+use ringwood_core::id::GroupId;
+
+use super::manifest::{self, LogCopy, Manifest, object_path};
+use super::store::Store;
+use crate::cli::exit::{Exit, Failure};
+
+/// Manifests and footers that are read at a time.
+const MANIFEST_COUNT_MAX: usize = 8;
+const FOOTER_COUNT_MAX: usize = 32;
+
+pub struct Inventory<'a> {
+    store: &'a Store,
+    /// All manifests, oldest first.
+    pub names: Vec<String>,
+    /// The predecessor of each object that was found, by its id. Backups share most of them.
+    previous: RefCell<BTreeMap<u64, Link>>,
+}
+
+/// The sizes of a location's data objects, by name.
+pub struct Sizes(pub(super) BTreeMap<String, u64>);
+
+struct Folder<'a>(&'a Store, GroupId);
+
+impl Objects for Folder<'_> {
+    type Cause = Failure;
+
+    async fn read(&self, object: &Link, range: Range<u64>) -> Result<Bytes, Failure> {
+        self.0.get_range(&object_path(self.1, object), range).await
+    }
+}
+
+impl Sizes {
+    pub async fn list(store: &Store) -> Result<Self, Failure> {
+        let mut sizes = store.sizes("logs").await?;
+        sizes.extend(store.sizes("data").await?);
+        Ok(Self(sizes))
+    }
+
+    /// Why a resolved log cannot be restored. Its manifest must be older than the listing.
+    pub fn damage(&self, store: &Store, group: GroupId, copy: &LogCopy) -> Option<String> {
+        let lost = copy
+            .objects(group)
+            .find(|(name, size)| self.0.get(name) < Some(size));
+        let lost = lost.map(|(name, _)| {
+            store
+                .damaged(&name, "is missing or truncated")
+                .cause()
+                .into()
+        });
+        copy.damage.clone().or(lost)
+    }
+}
+
+impl<'a> Inventory<'a> {
+    pub async fn list(store: &'a Store) -> Result<Self, Failure> {
+        Ok(Self {
+            store,
+            names: manifest::names(store).await?,
+            previous: RefCell::default(),
+        })
+    }
+
+    /// Loads and resolves a manifest.
+    pub async fn load(&self, name: &str) -> Result<Manifest, Failure> {
+        let mut manifest = Manifest::load(self.store, name).await?;
+        self.resolve(&mut manifest).await?;
+        Ok(manifest)
+    }
+
+    /// Gives each log all its links or pieces, or else its damage.
+    pub(super) async fn resolve(&self, manifest: &mut Manifest) -> Result<(), Failure> {
+        if manifest.format > 1 {
+            let logs =
+                stream::iter(&mut manifest.logs).map(|(group, it)| self.find_links(*group, it));
+            return logs.buffer_unordered(FOOTER_COUNT_MAX).try_collect().await;
+        }
+        let damage = match add_earlier_pieces(self.store, &self.names, manifest).await {
+            Err(failure) if failure.exit() != Exit::Unhealthy => return Err(failure),
+            result => result.err().map(|it| it.cause().to_owned()),
+        };
+        for copy in manifest.logs.values_mut() {
+            copy.damage = damage.clone().filter(|_| !copy.is_whole());
+            copy.pieces.retain(|it| it.end > copy.start);
+        }
+        Ok(())
+    }
+
+    async fn find_links(&self, group: GroupId, copy: &mut LogCopy) -> Result<(), Failure> {
+        let Some(head) = copy.head else {
+            return Ok(());
+        };
+        let known = std::iter::successors(Some(head.last), |it| {
+            self.previous.borrow().get(&it.id).copied()
+        });
+        copy.links = known.take_while(|it| it.end > copy.start).collect();
+        copy.links.reverse();
+        if copy.is_whole() {
+            return Ok(());
+        }
+        match Chain::new(&Folder(self.store, group), head, copy.start)
+            .all()
+            .await
+        {
+            Ok(links) => copy.links = links,
+            Err(Error::Request(failure)) => return Err(failure),
+            Err(Error::Damaged(link)) => {
+                let failure =
+                    (self.store).damaged(&object_path(group, &link), "is missing or corrupt");
+                copy.damage = Some(failure.cause().into());
+            }
+        }
+        (self.previous.borrow_mut()).extend(copy.links.windows(2).map(|it| (it[1].id, it[0])));
+        Ok(())
+    }
+}
+
+/// Adds the pieces of a format 1 manifest's ancestors, until all its logs are whole. `names` are all manifests.
+async fn add_earlier_pieces(
+    store: &Store,
+    names: &[String],
+    manifest: &mut Manifest,
+) -> Result<(), Failure> {
+    let (mut child, mut parent) = (manifest.name(), manifest.parent.clone());
+    let earlier = names[..names.partition_point(|it| *it < child)].iter();
+    let load = |name| async move { (name, Manifest::load(store, name).await) };
+    let earlier = stream::iter(earlier.rev().map(String::as_str)).map(load);
+    let mut earlier = earlier.buffered(MANIFEST_COUNT_MAX);
+    while !manifest.logs.values().all(LogCopy::is_whole) {
+        let Some(wanted) = &parent else {
+            return Err(store.damaged(&Manifest::path(&child), "lacks records"));
+        };
+        let loaded = match earlier.next().await {
+            Some((name, _)) if name > wanted.as_str() => continue,
+            Some((name, loaded)) if name == wanted => loaded?,
+            _ => return Err(store.damaged(&Manifest::path(wanted), "is missing")),
+        };
+        (child, parent) = (loaded.name(), loaded.parent);
+        for (group, earlier) in loaded.logs {
+            let copy = manifest.logs.get_mut(&group);
+            if let Some(copy) = copy.filter(|it| !it.is_whole() && it.first() == earlier.end) {
+                copy.pieces.splice(..0, earlier.pieces);
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,206 @@
+//! Deletes old backups, and the objects that no remaining one needs.
+//!
+//! It takes no lock. It lists the objects, deletes manifests, and only then reads the manifests that remain.
+//! A backup announces itself before it writes any object, and then checks that the manifest which it continues
+//! still exists. So either this sees the announcement, or the backup uses nothing that this deletes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use ringwood_core::archive::Name;
+
+use super::inventory::{Inventory, Sizes};
+use super::manifest::{self, Manifest, time_of};
+use super::previous::now;
+use super::store::Store;
+use crate::cli::exit::{Exit, Failure};
+
+/// A run saves its progress every hour. It has ended if a backup completes this long after its last manifest.
+const ABANDONED_MS: u64 = 86_400_000;
+const DELETION_COUNT_MAX: usize = 16;
+
+/// A backup stays if either limit keeps it. The latest always stays.
+pub struct Keep {
+    pub count: usize,
+    pub age: Option<Duration>,
+}
+
+#[derive(Default)]
+pub struct Pruned {
+    /// The ids of backups.
+    pub kept: Vec<String>,
+    pub deleted: Vec<String>,
+    pub object_count: usize,
+    pub size: u64,
+    pub warnings: Vec<String>,
+}
+
+/// What the remaining manifests need.
+#[derive(Default)]
+struct Needs {
+    objects: BTreeSet<String>,
+    /// The folders of logs whose links are lost.
+    folders: BTreeSet<String>,
+    /// Runs that have not finished, and whose objects may be in no manifest yet.
+    runs: BTreeSet<u64>,
+}
+
+pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, Failure> {
+    let (mut inventory, mut it) = (Inventory::list(store).await?, Pruned::default());
+    let (sizes, mut needs) = (Sizes::list(store).await?, Needs::default());
+    let ids = manifest::ids(&inventory.names);
+    let Some(latest) = ids.last().and_then(|id| time_of(id)) else {
+        let fix = "give the location that 'ringwood backup create' was given";
+        return Err(
+            Failure::new(Exit::Refused, format!("{store} has no complete backup")).fix(fix),
+        );
+    };
+    let kept = choose(store, &inventory.names, keep, latest.min(now())).await?;
+    let (mut has_whole_backup, mut left_out) = (false, None);
+    for name in kept.iter().rev() {
+        let manifest = inventory.load(name).await.map_err(explain)?;
+        let damage =
+            (manifest.logs.iter()).find_map(|(group, copy)| sizes.damage(store, *group, copy));
+        if manifest.catalog.is_some() {
+            let left_out = left_out.get_or_insert_with(|| manifest.left_out.clone());
+            left_out.retain(|log| manifest.left_out.contains(log));
+            has_whole_backup |= damage.is_none();
+            (it.warnings).extend(damage.map(|cause| format!("backup {name} is damaged: {cause}")));
+        }
+        needs.add(&manifest);
+    }
+    if !has_whole_backup {
+        let cause = format!("no intact backup would remain; {}", it.warnings[0]);
+        return Err(Failure::new(Exit::Unhealthy, cause)
+            .fix("run 'ringwood backup create' first; nothing was deleted"));
+    }
+    (it.kept, it.deleted) = ids.into_iter().cloned().partition(|id| kept.contains(id));
+    if let Some(logs) = left_out.filter(|logs| !logs.is_empty() && !it.deleted.is_empty()) {
+        it.warnings
+            .push(format!("no remaining backup has {}", logs.join(", ")));
+    }
+    if !is_dry {
+        // A run's announcement goes before its complete manifest, and a format 1 manifest before its parent.
+        let (dead, is_format_1) = (
+            inventory.names.iter(),
+            sizes.0.keys().any(|it| it.starts_with("data/")),
+        );
+        let mut dead = Vec::from_iter(dead.filter(|name| !kept.contains(*name)));
+        if is_format_1 {
+            dead.reverse();
+        }
+        for name in dead {
+            store.delete(&Manifest::path(name)).await?;
+        }
+        inventory.names = manifest::names(store).await?;
+        for name in inventory.names.iter().filter(|name| !kept.contains(*name)) {
+            needs.add(&inventory.load(name).await?);
+        }
+    }
+    let mut unneeded = sizes.0;
+    unneeded.extend(
+        store
+            .sizes(manifest::FOLDER)
+            .await?
+            .into_iter()
+            .filter(|it| it.0.contains('#')),
+    );
+    unneeded.retain(|name, _| !needs.has(name, latest));
+    (it.object_count, it.size) = (unneeded.len(), unneeded.values().sum());
+    if !is_dry {
+        let deletions = stream::iter(unneeded.keys()).map(|name| store.delete(name));
+        deletions
+            .buffer_unordered(DELETION_COUNT_MAX)
+            .try_collect::<()>()
+            .await?;
+    }
+    Ok(it)
+}
+
+fn explain(failure: Failure) -> Failure {
+    match failure.exit() {
+        Exit::Unhealthy => failure.fix("put that manifest back, or delete it; nothing was deleted"),
+        _ => failure,
+    }
+}
+
+/// The manifests that stay: those within the limits, their ancestors of format 1, and those of unfinished runs.
+async fn choose(
+    store: &Store,
+    names: &[String],
+    keep: &Keep,
+    latest: u64,
+) -> Result<BTreeSet<String>, Failure> {
+    let (mut kept, mut count, now) = (BTreeSet::new(), 0, now());
+    let (ids, mut is_running) = (manifest::ids(names), BTreeMap::new());
+    for name in names.iter().rev() {
+        let (time, is_complete) = (
+            time_of(name).expect("a manifest's name"),
+            ids.binary_search(&name).is_ok(),
+        );
+        let is_young =
+            (keep.age).is_some_and(|age| Duration::from_millis(now.saturating_sub(time)) <= age);
+        let is_recent = time + ABANDONED_MS > latest;
+        count += usize::from(is_complete);
+        let mut stays =
+            kept.contains(name) || is_complete && (count <= keep.count.max(1) || is_young);
+        let manifest = match Manifest::load(store, name).await {
+            Err(it) if it.exit() == Exit::Unhealthy && !stays && (is_complete || !is_recent) => {
+                continue;
+            }
+            manifest => manifest.map_err(explain)?,
+        };
+        stays |= match manifest.format {
+            1 => time > latest,
+            // The run's last manifest decides.
+            _ => *is_running
+                .entry(manifest.run)
+                .or_insert(!is_complete && is_recent),
+        };
+        if stays {
+            kept.insert(name.clone());
+            kept.extend(manifest.parent.filter(|it| names.binary_search(it).is_ok()));
+        }
+    }
+    Ok(kept)
+}
+
+impl Needs {
+    fn add(&mut self, manifest: &Manifest) {
+        if manifest.catalog.is_none() {
+            self.runs.insert(manifest.run);
+        }
+        for (group, copy) in &manifest.logs {
+            self.objects
+                .extend(copy.objects(*group).map(|(name, _)| name));
+            if copy.damage.is_some() {
+                self.folders.insert(if manifest.format == 1 {
+                    "data".into()
+                } else {
+                    group.0.to_string()
+                });
+            }
+        }
+    }
+
+    /// Names that no backup writes are left alone.
+    fn has(&self, path: &str, latest: u64) -> bool {
+        let time = |text: &str, separator| time_of(text.split(separator).next()?);
+        self.objects.contains(path)
+            || match Vec::from_iter(path.split('/'))[..] {
+                ["logs", group, name] => {
+                    self.folders.contains(group)
+                        || Name::parse(name).is_none_or(|it| self.runs.contains(&it.origin))
+                }
+                // Release 0.1.2 announces no run.
+                ["data", run, _] => {
+                    self.folders.contains("data") || time(run, '-').is_none_or(|it| it >= latest)
+                }
+                [manifest::FOLDER, name] => {
+                    time(name, '#').is_none_or(|it| it + ABANDONED_MS > latest)
+                }
+                _ => true,
+            }
+    }
+}

@@ -1,0 +1,167 @@
+//! Reads and validates the records of a backup.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::future::Either;
+use futures_util::{Stream, StreamExt, stream};
+use ringwood_core::archive::Link;
+use ringwood_core::catalog::Catalog;
+use ringwood_core::client::Fetched;
+use ringwood_core::frame::sum::{Sum, crc32c};
+use ringwood_core::id::{GroupId, Offset};
+use ringwood_core::log::block::{self, Block};
+use ringwood_core::topology::main_name;
+
+use super::exclude::topic_of;
+use super::inventory::Inventory;
+use super::manifest::{self, Manifest, Piece, object_path};
+use super::store::Store;
+use crate::cli::exit::{Exit, Failure};
+
+/// Objects that are read ahead. Each has up to 8 MiB, or one large append.
+const READ_COUNT_MAX: usize = 3;
+
+/// A complete backup. Its manifest's logs are resolved.
+pub struct Backup {
+    store: Store,
+    pub manifest: Manifest,
+    /// Without the logs that were excluded, or deleted while the backup ran.
+    pub catalog: Catalog,
+}
+
+/// The blocks of what [`Backup::read`] has returned.
+pub fn blocks(bytes: &[u8]) -> Vec<Block<'_>> {
+    block::blocks(bytes)
+        .map(|it| it.expect("they are validated"))
+        .collect()
+}
+
+impl Backup {
+    /// Opens the latest backup whose id starts with `id`.
+    pub async fn open(store: Store, id: Option<&str>) -> Result<Self, Failure> {
+        let prefix = id.unwrap_or_default().replace(['-', ':'], "");
+        let inventory = Inventory::list(&store).await?;
+        let ids = manifest::ids(&inventory.names);
+        let Some(name) = ids.iter().rfind(|it| it.starts_with(prefix.trim())) else {
+            return Err(match id.filter(|_| !ids.is_empty()) {
+                Some(id) => Failure::new(Exit::Refused, format!("{store} has no backup {id}"))
+                    .fix("see 'ringwood backup list'"),
+                None => Failure::new(Exit::Refused, format!("{store} has no complete backup"))
+                    .fix("give the location that 'ringwood backup create' was given"),
+            });
+        };
+        let manifest = inventory.load(name).await?;
+        let mut catalog = manifest.catalog.clone().expect("the name is not partial");
+        catalog.retain_logs(|group| manifest.logs.contains_key(&group));
+        Ok(Self {
+            store,
+            manifest,
+            catalog,
+        })
+    }
+
+    /// The name of a log, or of a kept log's main log.
+    fn name_of(&self, group: GroupId) -> &str {
+        let name = &self.catalog.topology().logs[&group].name;
+        main_name(name).unwrap_or(name)
+    }
+
+    pub fn has_log(&self, name: &str) -> bool {
+        self.catalog
+            .topology()
+            .logs
+            .values()
+            .any(|it| it.name == name)
+    }
+
+    /// Marks the logs that are being restored from this backup. It is not 0. Those that keep their names share
+    /// one, so that a topic's restore can continue by partition.
+    pub fn source(&self, name: &str, new_name: &str) -> u64 {
+        let renaming = if name == new_name {
+            String::new()
+        } else {
+            format!("{name}/{new_name}")
+        };
+        let log = crc32c(format!("{}/{renaming}", self.manifest.cluster_id).as_bytes());
+        self.manifest.written_ms << 32 | u64::from(log | 1)
+    }
+
+    /// Fails if not all of the log's objects are known.
+    pub fn check(&self, group: GroupId) -> Result<(), Failure> {
+        let damage = self.manifest.logs[&group].damage.as_ref();
+        damage.map_or(Ok(()), |it| {
+            Err(self.damaged(group, &format!("{it}: it led to records")))
+        })
+    }
+
+    /// The validated blocks of these logs, in order: one item for each of their objects that ends above `from`.
+    pub fn read(
+        &self,
+        groups: impl Iterator<Item = GroupId>,
+        from: u64,
+    ) -> impl Stream<Item = Result<Bytes, Failure>> {
+        let reads = groups.flat_map(move |group| {
+            let copy = &self.manifest.logs[&group];
+            let pieces = copy.pieces.iter().filter(move |it| it.end > from);
+            let links = copy.links.iter().filter(move |it| it.end > from);
+            let pieces = pieces.map(move |it| Either::Left(self.read_piece(group, it)));
+            pieces.chain(links.map(move |it| Either::Right(self.read_object(group, it))))
+        });
+        stream::iter(reads).buffered(READ_COUNT_MAX)
+    }
+
+    async fn read_object(&self, group: GroupId, link: &Link) -> Result<Bytes, Failure> {
+        let name = object_path(group, link);
+        let bytes = self.store.get_range(&name, 0..link.stored_size()).await?;
+        let is_whole = bytes.len() as u64 == link.stored_size();
+        (link.blocks_of(&bytes))
+            .ok_or_else(|| self.lost(group, &name, is_whole, link.first..link.end))
+    }
+
+    async fn read_piece(&self, group: GroupId, piece: &Piece) -> Result<Bytes, Failure> {
+        let range = piece.position..piece.position + piece.size;
+        let fetched = Fetched {
+            blocks: self.store.get_range(&piece.object, range).await?,
+            first_offset: Offset(piece.first),
+            end_offset: Offset(piece.end),
+        };
+        let (blocks, mut sum) = (
+            fetched
+                .checked(group, Offset(piece.first))
+                .unwrap_or_default(),
+            Sum::new(),
+        );
+        for block in &blocks {
+            sum.update(&block.header().sum.to_le_bytes());
+        }
+        let end = blocks.last().map(|it| it.header().next_offset().0);
+        if (end, sum.value()) == (Some(piece.end), piece.sum) {
+            return Ok(fetched.blocks);
+        }
+        let is_whole = fetched.blocks.len() as u64 == piece.size;
+        Err(self.lost(group, &piece.object, is_whole, piece.first..piece.end))
+    }
+
+    fn lost(&self, group: GroupId, object: &str, is_whole: bool, offsets: Range<u64>) -> Failure {
+        let state = if is_whole {
+            "corrupt"
+        } else {
+            "missing or truncated"
+        };
+        let what = format!(
+            "is {state}: it held offsets {} to {}",
+            offsets.start,
+            offsets.end - 1
+        );
+        self.damaged(group, self.store.damaged(object, &what).cause())
+    }
+
+    fn damaged(&self, group: GroupId, what: &str) -> Failure {
+        let log = self.name_of(group);
+        let name = topic_of(log, |it| self.has_log(it)).unwrap_or(log);
+        Failure::new(Exit::Unhealthy, format!("{what} of {log}")).fix(format!(
+            "choose an earlier backup with --id, restore the other logs with --exclude {name}, or take a new one: 'ringwood backup create --full'"
+        ))
+    }
+}

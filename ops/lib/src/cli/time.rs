@@ -1,0 +1,234 @@
+//! Points in time, as milliseconds since 1970.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::units::{minute_or_month, multiply, read_duration, warn_once};
+
+/// The first millisecond of the year 10000, which RFC 3339 cannot write.
+const END: i64 = 253_402_300_800_000;
+
+pub fn now() -> i64 {
+    millis(SystemTime::now())
+}
+
+fn millis(time: SystemTime) -> i64 {
+    time.duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_millis() as i64)
+}
+
+/// Parses an RFC 3339 time, a date, an age such as `15m`, `@SECONDS` or milliseconds. Warns if the
+/// text may have been meant otherwise.
+pub fn parse_time(text: &str) -> Result<i64, String> {
+    let (time, doubt) = read(text, now())?;
+    if let Some(doubt) = doubt {
+        warn_once(doubt);
+    }
+    Ok(time)
+}
+
+/// Returns the time and, if the text is ambiguous, how it was read and how to write it.
+fn read(text: &str, now: i64) -> Result<(i64, Option<String>), String> {
+    let text = text.trim();
+    if let Ok(number) = text.parse() {
+        return Ok((number, doubt_about_number(number)));
+    }
+    if let Some(epoch) = text.strip_prefix('@') {
+        return read_epoch(epoch).map(|time| (time, None));
+    }
+    if text.eq_ignore_ascii_case("now") {
+        return Ok((now, None));
+    }
+    read_date(text).or_else(|| read_age(text, now)).ok_or_else(|| {
+        "expected a time such as 2025-01-31T12:00:00Z, an age such as 15m, @SECONDS since 1970, or milliseconds since 1970".into()
+    })
+}
+
+/// Milliseconds have 13 digits from 2001 to 2286. Other numbers are probably something else.
+fn doubt_about_number(number: i64) -> Option<String> {
+    let digits = number.to_string();
+    let other = match (digits.len(), read_compact_date(&digits)) {
+        _ if number <= 0 => return None,
+        (13, _) => return None,
+        (_, Some(date)) => format!("{} for the date", show(date)),
+        (9 | 10, _) => format!("@{number} for seconds"),
+        (16, _) => format!("@{number}us for microseconds"),
+        (19, _) => format!("@{number}ns for nanoseconds"),
+        _ => "a unit for an age, as in 15m".into(),
+    };
+    Some(format!(
+        "'{number}' means milliseconds since 1970, which is {}; write {other}, or @{number}ms",
+        show(number)
+    ))
+}
+
+/// Reads what `date +%Y%m%d` prints, with or without `%H%M` and `%S`.
+fn read_compact_date(digits: &str) -> Option<i64> {
+    if ![8, 12, 14].contains(&digits.len()) {
+        return None;
+    }
+    let full = format!("{digits:0<14}");
+    let [month, day, hour, minute, second] = [4, 6, 8, 10, 12].map(|at| full.get(at..at + 2));
+    let year = full.get(..4)?;
+    utc(&format!(
+        "{year}-{}-{}T{}:{}:{}",
+        month?, day?, hour?, minute?, second?
+    ))
+}
+
+/// Reads seconds since 1970, or another unit if one is given.
+fn read_epoch(text: &str) -> Result<i64, String> {
+    let units = [
+        ("ms", 1_000_000),
+        ("us", 1_000),
+        ("ns", 1),
+        ("s", 1_000_000_000),
+    ];
+    let (number, nanos) = units
+        .into_iter()
+        .find_map(|(unit, nanos)| Some((text.strip_suffix(unit)?, nanos)))
+        .unwrap_or((text, 1_000_000_000));
+    let time = match nanos / 1_000_000 {
+        0 => multiply(number, 1).map(|count| count / (1_000_000 / nanos)),
+        millis => multiply(number, millis),
+    };
+    match time.and_then(|time| i64::try_from(time).ok()) {
+        Some(time) if time < END || text.ends_with("ms") => Ok(time),
+        Some(_) => Err(format!(
+            "that is after the year 9999; write @{number}ms for milliseconds"
+        )),
+        None => Err("expected seconds since 1970, as in @1738324800, or add ms, us or ns".into()),
+    }
+}
+
+/// Reads a date with an optional time of day and zone. The default zone is UTC.
+fn read_date(text: &str) -> Option<(i64, Option<String>)> {
+    let upper = text.to_ascii_uppercase().replace(',', ".");
+    let (date, rest) = upper.split_at_checked("2025-01-31".len())?;
+    let rest = rest.strip_prefix(['T', ' ']).unwrap_or(rest);
+    let is_clock = |c: char| c.is_ascii_digit() || ":.".contains(c);
+    let (clock, zone) = rest.split_at(rest.find(|c| !is_clock(c)).unwrap_or(rest.len()));
+    let padding = "00:00:00".get(clock.len()..).unwrap_or_default();
+    if ![0, 3, 8].contains(&padding.len()) {
+        return None;
+    }
+    let local = utc(&format!("{date}T{clock}{padding}"))?;
+    let offset = match zone.trim() {
+        "" => {
+            let (exact, clock) = (show(local), format!("{clock}{padding}"));
+            let doubt = format!(
+                "'{text}' has no time zone and means UTC; write {exact}, or an offset as in {date}T{clock}+01:00"
+            );
+            return Some((local, Some(doubt)));
+        }
+        "Z" | "UTC" | "GMT" => 0,
+        zone => read_offset(zone)?,
+    };
+    Some((local - offset, None))
+}
+
+/// Reads `+01:00`, `-0500` or `+01`.
+fn read_offset(zone: &str) -> Option<i64> {
+    let (hours, minutes) = zone.strip_prefix(['+', '-'])?.split_at_checked(2)?;
+    let minutes = match minutes {
+        "" => "00",
+        _ => minutes.strip_prefix(':').unwrap_or(minutes),
+    };
+    let offset = utc(&format!("1970-01-01T{hours}:{minutes}:00"))?;
+    Some(if zone.starts_with('-') {
+        -offset
+    } else {
+        offset
+    })
+}
+
+fn read_age(text: &str, now: i64) -> Option<(i64, Option<String>)> {
+    let age = text.strip_suffix(" ago").unwrap_or(text);
+    let time = now.checked_sub(read_duration(age).ok()?.as_millis().try_into().ok()?)?;
+    // An age of decades in seconds or less is a time since 1970 with a unit.
+    let is_epoch = time < now / 2 && read_epoch(age).is_ok();
+    let doubt =
+        is_epoch.then(|| format!("'{text}' means an age; write @{age} for a time since 1970"));
+    Some((time, doubt.or_else(|| minute_or_month(age))))
+}
+
+fn utc(text: &str) -> Option<i64> {
+    humantime::parse_rfc3339_weak(text).ok().map(millis)
+}
+
+/// Shows a time that is not negative.
+fn show(time: i64) -> String {
+    let at = UNIX_EPOCH + Duration::from_millis(time.unsigned_abs());
+    match time {
+        END.. => "after the year 9999".into(),
+        _ if time % 1_000 == 0 => humantime::format_rfc3339_seconds(at).to_string(),
+        _ => humantime::format_rfc3339_millis(at).to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: i64 = 1_738_324_800_000;
+
+    #[test]
+    fn all_exact_forms_name_the_same_time() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..500 {
+            let time = random.i64(17_000_000..160_000_000) * 60_000;
+            let (hours, minutes) = (random.i64(0..15), random.i64(0..60));
+            let offset = (hours * 60 + minutes) * 60_000;
+            let local = |offset| show(time + offset)[..19].to_owned();
+            for text in [
+                time.to_string(),
+                format!("@{}", time / 1_000),
+                format!("@{}.000s", time / 1_000),
+                format!("@{time}ms"),
+                format!("@{time}999us"),
+                format!("@{time}000000ns"),
+                show(time).to_lowercase(),
+                format!("{}Z", &local(0)[..16]),
+                format!("{} UTC", local(0).replace('T', " ")),
+                format!("{},000000000+{hours:02}:{minutes:02}", local(offset)),
+                format!("{} -{hours:02}{minutes:02}", local(-offset)),
+                format!("{}.0+{hours:02}", local(hours * 3_600_000)),
+            ] {
+                assert_eq!(read(&text, NOW), Ok((time, None)), "{text}");
+                let at = random.usize(..text.len());
+                let damaged = [&text[..at], "é", &text[at + 1..]].concat();
+                assert!(read(&damaged, NOW).is_err(), "{damaged}");
+            }
+        }
+        for (text, age) in [("now", 0), ("1m", 60_000), ("2 hours ago", 7_200_000)] {
+            assert_eq!(read(text, NOW), Ok((NOW - age, None)));
+        }
+    }
+
+    #[test]
+    fn ambiguous_forms_keep_their_meaning_and_get_an_exact_spelling() {
+        for (text, time, spelling) in [
+            ("1738324800", 1_738_324_800, "@1738324800 "),
+            ("1738324800000000", NOW * 1_000, "@1738324800000000us"),
+            ("20990101", 20_990_101, "2099-01-01T00:00:00Z"),
+            ("202501311200", 202_501_311_200, "2025-01-31T12:00:00Z"),
+            ("15", 15, "@15ms"),
+            ("1M", NOW - 60_000, "1month"),
+            ("1738324800s", 0, "@1738324800s"),
+            ("1970-01-02", 86_400_000, "1970-01-02T00:00:00Z"),
+            ("2025-01-31 12:00:00.000", NOW, "2025-01-31T12:00:00Z"),
+        ] {
+            let (found, doubt) = read(text, NOW).expect(text);
+            assert_eq!(found, time, "{text}");
+            assert!(doubt.expect(text).contains(spelling), "{text}");
+        }
+    }
+
+    #[test]
+    fn forms_with_no_single_meaning_are_refused() {
+        let refused = "|@|@1738324800000|01/02/2025|2025-02-30|2025-01-31T1|12:00|1738324800.5|\
+                       2025-01-31 12:00 CST|2025-01-31 01:00 PM|2025-01-31T12:00+25:00|2025-01-31T12:00+1";
+        for text in refused.split('|') {
+            assert!(read(text, NOW).is_err(), "{text:?} was accepted");
+        }
+    }
+}

@@ -1,0 +1,327 @@
+//! Prints every structure of a journal or segment file.
+
+use std::fmt::{Display, Write as _};
+use std::path::Path;
+
+use ringwood_core::log::block::{Block, BlockHeader, BlockKind};
+use ringwood_core::log::offline::{FlushPiece, ItemPiece, ItemSeen, Piece, What};
+use ringwood_core::shard::LogName;
+use serde_json::{Map, Value, json};
+
+use crate::cli::exit::Failure;
+use crate::cli::output::{Output, Reader, RecordWriter};
+use crate::offline::damage::describe_fault;
+use crate::offline::{FileKind, OpenFile, identity_near};
+
+/// One line of output, before formatting.
+struct Line {
+    position: u64,
+    /// Indentation level.
+    depth: usize,
+    kind: &'static str,
+    /// In the order in which they are printed. Numbers of 64 bits are strings.
+    fields: Vec<(&'static str, Value)>,
+    error: Option<String>,
+}
+
+pub fn print(
+    path: &Path,
+    file: OpenFile,
+    output: Output,
+    with_records: bool,
+) -> Result<(), Failure> {
+    let pieces = FileKind::of(path, &file)?.pieces(file);
+    let logs = identity_near(path).map_or(Vec::new(), |identity| identity.logs);
+    let mut out = RecordWriter::new(false);
+    for piece in pieces {
+        for line in lines(&piece, with_records) {
+            let line = line.with_log_name(&logs);
+            let text = match output {
+                Output::Table => line.text(),
+                Output::Json => line.json(),
+            };
+            if out.write(text.as_bytes())? == Reader::Gone {
+                return Ok(());
+            }
+        }
+    }
+    let _ = out.flush()?;
+    Ok(())
+}
+
+impl Line {
+    /// Adds the log's name after the group id, if it is known.
+    fn with_log_name(mut self, logs: &[LogName]) -> Self {
+        let is_group = |(name, _): &(&str, Value)| *name == "group";
+        if let Some(at) = self.fields.iter().position(is_group) {
+            let mut logs = logs.iter();
+            let named = logs.find(|log| self.fields[at].1 == json!(log.group.0));
+            let named = named.map(|log| ("log", log.name.clone().into()));
+            self.fields.splice(at + 1..at + 1, named);
+        }
+        self
+    }
+
+    fn new(position: u64, kind: &'static str) -> Self {
+        Self {
+            position,
+            depth: 0,
+            kind,
+            fields: Vec::new(),
+            error: None,
+        }
+    }
+
+    fn with(mut self, name: &'static str, value: impl Into<Value>) -> Self {
+        self.fields.push((name, value.into()));
+        self
+    }
+
+    fn wide(self, name: &'static str, value: u64) -> Self {
+        self.with(name, value.to_string())
+    }
+
+    fn sum(self, name: &'static str, value: u32) -> Self {
+        self.with(name, format!("{value:08x}"))
+    }
+
+    fn failed(mut self, error: impl Display) -> Self {
+        self.error = Some(error.to_string());
+        self
+    }
+
+    fn text(&self) -> String {
+        let mut text = format!(
+            "{:>10} {:width$}{}",
+            self.position,
+            "",
+            self.kind,
+            width = 2 * self.depth
+        );
+        for (name, value) in &self.fields {
+            let name = name.replace('_', "-");
+            let _ = match value {
+                Value::String(value) => write!(text, " {name} {value}"),
+                Value::Bool(true) => write!(text, " {name}"),
+                Value::Bool(false) => Ok(()),
+                value => write!(text, " {name} {value}"),
+            };
+        }
+        if let Some(error) = &self.error {
+            let _ = write!(text, " DAMAGED: {error}");
+        }
+        text
+    }
+
+    fn json(&self) -> String {
+        let mut object = Map::new();
+        object.insert("schema".into(), json!("ringwood.dump/v1"));
+        object.insert("byte".into(), json!(self.position.to_string()));
+        object.insert("kind".into(), json!(self.kind));
+        for (name, value) in &self.fields {
+            object.insert((*name).into(), value.clone());
+        }
+        object.insert("error".into(), json!(self.error));
+        Value::Object(object).to_string()
+    }
+}
+
+fn lines(piece: &Piece, records: bool) -> Vec<Line> {
+    let at = piece.position;
+    let one = |kind| Line::new(at, kind).wide("size", piece.size);
+    match &piece.what {
+        What::Zeros => vec![one("zeros")],
+        What::Unknown => vec![one("unknown")],
+        What::Unreadable(fault) => vec![one("unreadable").failed(describe_fault(*fault))],
+        What::Head(Err(error)) => vec![one("head").failed(error)],
+        What::Head(Ok(head)) => vec![
+            one("head")
+                .with("group", head.group.0)
+                .with("segment", head.segment)
+                .wide("first_index", head.first_index.0)
+                .wide("first_offset", head.first_offset.0)
+                .wide("previous_term", head.previous_term.0)
+                .sum("previous_sum", head.previous_sum)
+                .wide("previous_size", head.previous_size)
+                .sum("node_tag", head.node_tag)
+                .with("cluster", format!("{:032x}", head.cluster.0)),
+        ],
+        What::State(Ok(state)) => {
+            let voters: Vec<_> = state
+                .voters
+                .iter()
+                .map(|id| format!("{:016x}", id.0))
+                .collect();
+            vec![
+                one("state")
+                    .with("voters", voters.join(","))
+                    .with("producers", state.producers.len()),
+            ]
+        }
+        What::Footer(Ok(footer)) => vec![
+            one("footer")
+                .with("group", footer.group.0)
+                .with("segment", footer.segment)
+                .wide("first_index", footer.first_index.0)
+                .wide("last_index", footer.last_index.0)
+                .wide("last_term", footer.last_term.0)
+                .wide("first_offset", footer.first_offset.0)
+                .wide("end_offset", footer.next_offset.0)
+                .wide("data_size", footer.data_size)
+                .sum("last_sum", footer.last_sum)
+                .sum("blocks_sum", footer.blocks_sum)
+                .with("points", footer.points.len())
+                .wide("sealed_at", footer.sealed_at.0),
+        ],
+        What::State(Err(error)) => vec![one("state").failed(error)],
+        What::Footer(Err(error)) => vec![one("footer").failed(error)],
+        What::Block(block) => {
+            let mut line = block_line(at, &block.header);
+            line.error = block.error.map(|error| error.to_string());
+            let mut lines = vec![line];
+            if records && block.error.is_none() {
+                lines.extend(record_lines(at, 1, &block.bytes));
+            }
+            lines
+        }
+        What::Flush(flush) => flush_lines(at, flush, records),
+    }
+}
+
+fn flush_lines(at: u64, flush: &FlushPiece, records: bool) -> Vec<Line> {
+    let header = &flush.header;
+    let mut line = Line::new(at, "flush")
+        .wide("lsn", header.lsn.0)
+        .wide("life", header.life)
+        .wide("sequence", header.sequence)
+        .with("size", header.size)
+        .with("items", header.item_count)
+        .sum("sum", header.sum)
+        .sum("previous_sum", header.previous_sum)
+        .wide("durable_through", header.durable_through.0)
+        .with("files_kept", header.files_kept)
+        .with("opens", header.opens)
+        .with("complete", header.complete)
+        .with("copies", header.copies);
+    line.error = match (&flush.error, flush.copy_is_sound) {
+        (Some(error), _) => Some(error.to_string()),
+        (None, Some(false)) => Some("the second copy of its votes".into()),
+        (None, _) => None,
+    };
+    let mut lines = vec![line];
+    for item in &flush.items {
+        let at = at + u64::from(item.offset);
+        lines.push(item_line(at, item));
+        if records && matches!(item.item, Ok(ItemSeen::Block(_))) {
+            lines.extend(record_lines(at, 2, &item.bytes));
+        }
+    }
+    lines
+}
+
+fn item_line(at: u64, item: &ItemPiece) -> Line {
+    let mut line = match &item.item {
+        Ok(ItemSeen::Block(header)) => block_line(at, header),
+        Ok(ItemSeen::HardState { group, hard, doubt }) => {
+            let mut line = Line::new(at, "hard-state")
+                .with("group", group.0)
+                .wide("term", hard.term.0);
+            if let Some(vote) = hard.vote {
+                line = line.with("vote", format!("{:016x}", vote.0));
+            }
+            if doubt.is_any() {
+                line = line.with("doubts", doubt.to_string());
+            }
+            line
+        }
+        Ok(ItemSeen::Scars(places)) => Line::new(at, "scars").with("count", places.len()),
+        Ok(ItemSeen::Summary { lsn, ends }) => Line::new(at, "summary")
+            .wide("lsn", lsn.0)
+            .with("logs", ends.len()),
+        Ok(ItemSeen::Checkpoint(checkpoint)) => Line::new(at, "checkpoint")
+            .with("group", checkpoint.group.0)
+            .wide("index", checkpoint.index.0)
+            .wide("term", checkpoint.term.0)
+            .wide("next_offset", checkpoint.next_offset.0)
+            .sum("block_sum", checkpoint.block_sum)
+            .with("segment", checkpoint.segment)
+            .wide("segment_size", checkpoint.segment_size)
+            .with("producers", checkpoint.producers.len()),
+        Err((error, group)) => {
+            let mut line = match (BlockHeader::read(&item.bytes), group) {
+                (Ok(header), _) => block_line(at, &header),
+                (Err(_), Some(group)) => Line::new(at, "item")
+                    .with("group", group.0)
+                    .with("size", item.bytes.len()),
+                (Err(_), None) => Line::new(at, "item").with("size", item.bytes.len()),
+            };
+            line.error = Some(error.to_string());
+            line
+        }
+    };
+    line.depth = 1;
+    line
+}
+
+fn block_line(at: u64, header: &BlockHeader) -> Line {
+    let contents = match header.kind {
+        BlockKind::Records => "records",
+        BlockKind::NoOp => "no-op",
+        BlockKind::Configuration => "configuration",
+        BlockKind::Trim => "trim",
+    };
+    Line::new(at, "block")
+        .with("group", header.group.0)
+        .wide("index", header.index.0)
+        .wide("term", header.term.0)
+        .wide("first_offset", header.first_offset.0)
+        .wide("end_offset", header.next_offset().0)
+        .with("contents", contents)
+        .with("appends", header.append_count)
+        .with("size", header.size)
+        .sum("sum", header.sum)
+        .sum("previous_sum", header.previous_sum)
+        .wide("commit", header.commit.0)
+}
+
+fn record_lines(at: u64, depth: usize, bytes: &[u8]) -> Vec<Line> {
+    let Ok(block) = Block::check(bytes) else {
+        return Vec::new();
+    };
+    if let Some(bytes) = block.fragment() {
+        let line = Line::new(at, "fragment").with("size", bytes.len());
+        let line = line.with("bytes", bytes.escape_ascii().to_string());
+        return vec![Line { depth, ..line }];
+    }
+    if let Some(stub) = block.stub().filter(|it| it.fragment_count > 0) {
+        let line = Line::new(at, "stub").with("size", stub.body_size);
+        let line = line.with("fragments", stub.fragment_count);
+        return vec![Line { depth, ..line }];
+    }
+    if block.header().kind != BlockKind::Records {
+        return Vec::new();
+    }
+    if let Some(marker) = block.appends().find_map(|append| append.marker()) {
+        let line = Line::new(at, "marker")
+            .wide("offset", marker.offset)
+            .with("outcome", if marker.is_commit { "commit" } else { "abort" })
+            .wide("producer", marker.transaction.producer)
+            .with("epoch", marker.transaction.epoch)
+            .wide("first_offset", marker.transaction.first_offset);
+        return vec![Line { depth, ..line }];
+    }
+    let line = |(offset, message): (u64, ringwood_core::client::Message)| {
+        let record = message.value.unwrap_or_default();
+        let mut line = Line::new(at, "record")
+            .wide("offset", offset)
+            .with("size", record.len())
+            .with("bytes", record.escape_ascii().to_string());
+        line.depth = depth;
+        line
+    };
+    let messages = block.appends().flat_map(|append| append.to_messages());
+    (block.header().first_offset.0..)
+        .zip(messages)
+        .map(line)
+        .collect()
+}
