@@ -15,7 +15,7 @@ use std::time::Duration;
 use ringwood_core::id::Nanos;
 use ringwood_net::client::{Client, FetchError, Record};
 use ringwood_net::clock;
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 use tokio::time::sleep;
@@ -103,17 +103,16 @@ impl Readers {
         let runtime = runtime.map_err(StartError::Thread)?;
         let builder = thread::Builder::new().name("readers".into());
         let thread = builder.spawn(move || {
-            LocalSet::new().block_on(&runtime, async move {
-                let sources = match open().await {
-                    Ok(sources) => sources,
-                    Err(error) => {
-                        let _ = opened.send(Err(error));
-                        return Default::default();
-                    }
-                };
-                let _ = opened.send(Ok(()));
-                read_all(sources, from, counted, end).await
-            })
+            let tasks = LocalSet::new();
+            let sources = match tasks.block_on(&runtime, async { open().await }) {
+                Ok(sources) => sources,
+                Err(error) => {
+                    let _ = opened.send(Err(error));
+                    return Default::default();
+                }
+            };
+            let _ = opened.send(Ok(()));
+            run_readers(&runtime, &tasks, sources, from, counted, end)
         });
         let thread = thread.map_err(StartError::Thread)?;
         let opened = is_open.await.expect("the reader thread does not panic");
@@ -159,6 +158,18 @@ impl Readers {
 enum Source {
     Native(Client, String),
     Kafka(kafka::Reader),
+}
+
+/// Neither generic nor async, so that this crate compiles the readers. The binary is not optimised.
+fn run_readers(
+    runtime: &Runtime,
+    tasks: &LocalSet,
+    sources: Vec<Source>,
+    from: ReadFrom,
+    window: Arc<OnceLock<Window>>,
+    end: oneshot::Receiver<()>,
+) -> (Reading, Latencies) {
+    tasks.block_on(runtime, read_all(sources, from, window, end))
 }
 
 async fn read_all(

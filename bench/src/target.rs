@@ -28,7 +28,7 @@ impl ClusterTarget {
 
     /// Runs [`workload::run`](crate::workload::run) on this cluster. With `stamps`, records carry their send time.
     ///
-    /// The future is boxed so that this crate compiles the load loop. The binary is less optimised.
+    /// The future is boxed so that this crate compiles the load loop. The binary is not optimised.
     #[doc(hidden)]
     #[must_use]
     pub fn run<'a>(

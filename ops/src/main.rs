@@ -5,7 +5,7 @@ mod command;
 use std::process::ExitCode;
 
 use ringwood_ops::cli::exit::{Exit, Failure};
-use ringwood_ops::cli::{logging, output, panics, streams};
+use ringwood_ops::cli::{logging, output, panics, runtime, streams};
 use ringwood_ops::{backup, remote, web};
 
 use crate::command::line::{self, Cli, Verb};
@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         Verb::Dev(args) => args.logging.install(),
         _ => {}
     }
-    let exit = run(cli).unwrap_or_else(|failure| {
+    let exit = runtime::run(Box::pin(run(cli))).unwrap_or_else(|failure| {
         logging::final_error(&failure);
         failure.exit().into()
     });
@@ -38,55 +38,45 @@ fn main() -> ExitCode {
     exit
 }
 
-fn run(cli: Cli) -> Result<ExitCode, Failure> {
-    // One thread is enough to wait for sockets, signals and children. Nodes have their own threads.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::new(Exit::Internal, format!("cannot start: {error}")))?;
+async fn run(cli: Cli) -> Result<ExitCode, Failure> {
     let global = cli.global;
-    let ended = runtime.block_on(async {
-        remote::connect::require_profile_cluster(&global).await?;
-        let exit = match cli.verb {
-            Verb::Dev(args) => dev::run(args).await,
-            Verb::Append(args) => append::run(args, &global).await,
-            Verb::Read(args) => read::run(args, &global).await,
-            Verb::Tail(args) => tail::run(args, &global).await,
-            Verb::Log(args) => log::run(args, &global).await,
-            Verb::Topic(args) => command::topic::run(args, &global).await,
-            Verb::Status(args) => status::run(args, &global).await,
-            Verb::Member(args) => admin::member::run(args, &global).await,
-            Verb::Node(args) => admin::node::run(args, &global).await,
-            Verb::Leader(args) => admin::leader::run(args, &global).await,
-            Verb::Op(args) => admin::op::run(args, &global).await,
-            Verb::Cluster(args) => admin::cluster::run(args, &global).await,
-            Verb::User(args) => admin::user::run(args, &global).await,
-            Verb::Cert(args) => cert::run(args),
-            Verb::Profile(args) => command::profile::run(args, &global),
-            Verb::Lease(args) => lease::run(args, &global).await,
-            Verb::Elect(args) => return elect::run(args, &global).await,
-            Verb::Consumer(args) => consumer::run(args, &global).await,
-            Verb::Gossip(args) => gossip::run(args, &global).await,
-            Verb::Backup(args) => command::backup::run(args, &global).await,
-            Verb::Scrub(args) => scrub::run(args, &global).await,
-            Verb::Bench(args) => bench::run(*args, &global).await,
-            Verb::Check(args) => check::run(args, &global).await,
-            Verb::Doctor(args) => doctor::run(&args, &global),
-            Verb::Init(args) => init::run(args, &global).await,
-            Verb::Serve(args) => serve::run(*args).await,
-            Verb::Inspect(args) => inspect::run(&args, &global),
-            Verb::Verify(args) => verify::run(&args, &global).await,
-            Verb::Dump(args) => dump::run(&args, &global),
-            Verb::Recover(args) => recover::run(args).await,
-            Verb::Unpin(args) => unpin::run(&args),
-            Verb::Generate(args) => generate::run(args),
-            Verb::Sim(args) => sim::run(&args, &global).await,
-        };
-        exit.map(ExitCode::from)
-    });
-    // A blocked read of stdin must not delay the exit.
-    runtime.shutdown_background();
-    ended
+    remote::connect::require_profile_cluster(&global).await?;
+    let exit = match cli.verb {
+        Verb::Dev(args) => dev::run(args).await,
+        Verb::Append(args) => append::run(args, &global).await,
+        Verb::Read(args) => read::run(args, &global).await,
+        Verb::Tail(args) => tail::run(args, &global).await,
+        Verb::Log(args) => log::run(args, &global).await,
+        Verb::Topic(args) => command::topic::run(args, &global).await,
+        Verb::Status(args) => status::run(args, &global).await,
+        Verb::Member(args) => admin::member::run(args, &global).await,
+        Verb::Node(args) => admin::node::run(args, &global).await,
+        Verb::Leader(args) => admin::leader::run(args, &global).await,
+        Verb::Op(args) => admin::op::run(args, &global).await,
+        Verb::Cluster(args) => admin::cluster::run(args, &global).await,
+        Verb::User(args) => admin::user::run(args, &global).await,
+        Verb::Cert(args) => cert::run(args),
+        Verb::Profile(args) => command::profile::run(args, &global),
+        Verb::Lease(args) => lease::run(args, &global).await,
+        Verb::Elect(args) => return elect::run(args, &global).await,
+        Verb::Consumer(args) => consumer::run(args, &global).await,
+        Verb::Gossip(args) => gossip::run(args, &global).await,
+        Verb::Backup(args) => command::backup::run(args, &global).await,
+        Verb::Scrub(args) => scrub::run(args, &global).await,
+        Verb::Bench(args) => bench::run(*args, &global).await,
+        Verb::Check(args) => check::run(args, &global).await,
+        Verb::Doctor(args) => doctor::run(&args, &global),
+        Verb::Init(args) => init::run(args, &global).await,
+        Verb::Serve(args) => serve::run(*args).await,
+        Verb::Inspect(args) => inspect::run(&args, &global),
+        Verb::Verify(args) => verify::run(&args, &global).await,
+        Verb::Dump(args) => dump::run(&args, &global),
+        Verb::Recover(args) => recover::run(args).await,
+        Verb::Unpin(args) => unpin::run(&args),
+        Verb::Generate(args) => generate::run(args),
+        Verb::Sim(args) => sim::run(&args, &global).await,
+    };
+    exit.map(ExitCode::from)
 }
 
 /// Prints `--help` and `--version` to stdout, and usage errors to stderr.

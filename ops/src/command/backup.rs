@@ -192,7 +192,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
 /// Reports every damaged object, so that the operator knows which logs are affected.
 async fn verify(backup: &Backup, global: &Global) -> Result<Exit, Failure> {
     let (logs, mut last_damage) = (&backup.manifest.logs, None);
-    let reads = backup.read(logs.keys().copied(), 0).map_ok(drop);
+    let reads = backup.read(logs.keys().copied().collect(), 0).map_ok(drop);
     let mut results = pin!(stream::iter(logs.keys().map(|it| backup.check(*it))).chain(reads));
     while let Some(result) = results.next().await {
         match result {
@@ -317,7 +317,7 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
         return Err(Failure::new(Exit::Refused, cause)
             .fix("use a larger disk or more nodes, or --defer the tiered logs"));
     }
-    let mut objects = pin!(backup.read(held.iter().map(|(group, _)| **group), 0));
+    let mut objects = backup.read(held.iter().map(|(group, _)| **group).collect(), 0);
     for &(group, copy) in &held {
         let mut log = node
             .log(*group, copy.first(), copy.size())

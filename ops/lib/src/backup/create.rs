@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use ringwood_core::archive::{Builder, Writer};
 use ringwood_core::catalog::Catalog;
 use ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
@@ -44,7 +45,7 @@ pub struct Options {
 }
 
 /// A finished backup.
-pub(crate) struct Created {
+pub struct Created {
     pub manifest: Manifest,
     /// Bytes of blocks that this run has copied.
     pub copied_size: u64,
@@ -70,67 +71,74 @@ struct Backup<'a> {
 }
 
 /// Takes a backup, which continues the latest one even if that was interrupted.
-pub async fn create(client: &Client, store: &Store, options: &Options) -> Result<Created, Failure> {
-    let (mut warnings, excluded) = (Vec::new(), &options.excluded);
-    let Previous {
-        mut manifest,
-        parent,
-        complete,
-        lead,
-    } = previous::check(client, store, options.is_full, &mut warnings).await?;
-    manifest.has_tls = options.has_tls;
-    let mut backup = Backup {
-        client,
-        store,
-        manifest,
-        progress_due: OBJECT_SIZE as u64 / 2,
-        uploads: VecDeque::new(),
-        copied_size: 0,
-        lead,
-        warnings,
-    };
-    backup.announce(parent).await?;
-    let mut cause = "the cluster's logs kept changing during the backup".to_owned();
-    let mut pause = None;
-    for _ in 0..ATTEMPT_COUNT_MAX {
-        backup.manifest.cut_ms.0 = backup.now();
-        let Some(Cuts { catalog, logs }) = cut_all(client, excluded).await? else {
-            continue;
+pub fn create<'a>(
+    client: &'a Client,
+    store: &'a Store,
+    options: &'a Options,
+) -> LocalBoxFuture<'a, Result<Created, Failure>> {
+    Box::pin(async move {
+        let (mut warnings, excluded) = (Vec::new(), &options.excluded);
+        let Previous {
+            mut manifest,
+            parent,
+            complete,
+            lead,
+        } = previous::check(client, store, options.is_full, &mut warnings).await?;
+        manifest.has_tls = options.has_tls;
+        let mut backup = Backup {
+            client,
+            store,
+            manifest,
+            progress_due: OBJECT_SIZE as u64 / 2,
+            uploads: VecDeque::new(),
+            copied_size: 0,
+            lead,
+            warnings,
         };
-        backup.manifest.cut_ms.1 = backup.now();
-        let is_uncertain = logs.iter().flat_map(|it| &it.1).any(|it| it.is_uncertain);
-        if let Some(log) = backup.copy_all(&catalog, logs, excluded).await? {
-            cause = format!("{log} kept being trimmed before the transactions in it were copied");
-            // Among many compacted logs, one is always being cleaned. Another run may hold the lease.
-            if pause.is_none() {
-                pause = (client
-                    .acquire_lease(BACKUP_LEASE, "backup", PAUSE_TTL)
-                    .await)
-                    .ok();
+        backup.announce(parent).await?;
+        let mut cause = "the cluster's logs kept changing during the backup".to_owned();
+        let mut pause = None;
+        for _ in 0..ATTEMPT_COUNT_MAX {
+            backup.manifest.cut_ms.0 = backup.now();
+            let Some(Cuts { catalog, logs }) = cut_all(client, excluded).await? else {
+                continue;
+            };
+            backup.manifest.cut_ms.1 = backup.now();
+            let is_uncertain = logs.iter().flat_map(|it| &it.1).any(|it| it.is_uncertain);
+            if let Some(log) = backup.copy_all(&catalog, logs, excluded).await? {
+                cause =
+                    format!("{log} kept being trimmed before the transactions in it were copied");
+                // Among many compacted logs, one is always being cleaned. Another run may hold the lease.
+                if pause.is_none() {
+                    pause = (client
+                        .acquire_lease(BACKUP_LEASE, "backup", PAUSE_TTL)
+                        .await)
+                        .ok();
+                }
+                continue;
             }
-            continue;
+            let latest = client.catalog().await.map_err(connect::catalog_failure)?;
+            // A topic that was deleted meanwhile would lack some of its partitions.
+            let logs = &latest.topology().logs;
+            backup.manifest.logs.retain(|it, _| logs.contains_key(it));
+            if backup.is_complete(&catalog, &latest, excluded) {
+                if let Some(lease) = pause {
+                    let _ = lease.release().await;
+                }
+                if is_uncertain {
+                    backup.warnings.push(format!(
+                        "transactions may be in only some of their logs, because {}",
+                        match excluded.has(KAFKA_GROUPS_LOG) {
+                            true => "the log of groups is left out",
+                            false => "their coordinator runs release 0.1.2",
+                        }
+                    ));
+                }
+                return backup.finish(catalog, complete, excluded).await;
+            }
         }
-        let latest = client.catalog().await.map_err(connect::catalog_failure)?;
-        // A topic that was deleted meanwhile would lack some of its partitions.
-        let logs = &latest.topology().logs;
-        backup.manifest.logs.retain(|it, _| logs.contains_key(it));
-        if backup.is_complete(&catalog, &latest, excluded) {
-            if let Some(lease) = pause {
-                let _ = lease.release().await;
-            }
-            if is_uncertain {
-                backup.warnings.push(format!(
-                    "transactions may be in only some of their logs, because {}",
-                    match excluded.has(KAFKA_GROUPS_LOG) {
-                        true => "the log of groups is left out",
-                        false => "their coordinator runs release 0.1.2",
-                    }
-                ));
-            }
-            return backup.finish(catalog, complete, excluded).await;
-        }
-    }
-    Err(Failure::new(Exit::Refused, cause).fix("try again"))
+        Err(Failure::new(Exit::Refused, cause).fix("try again"))
+    })
 }
 
 impl Backup<'_> {

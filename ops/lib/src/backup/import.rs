@@ -4,9 +4,9 @@
 //! every log is complete. A repeated run continues marked logs at their ends.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 
 use futures_util::TryStreamExt;
+use futures_util::future::LocalBoxFuture;
 use ringwood_core::archive::{Import, closing_blocks};
 use ringwood_core::catalog::{Change, LogOptions, MemberState};
 use ringwood_core::compaction::Restoration;
@@ -63,102 +63,106 @@ pub fn select<'a>(
 }
 
 /// Returns the bytes that it has sent. It drops the `targets` that an earlier run has finished.
-pub async fn restore(
-    client: &Client,
-    backup: &Backup,
-    targets: &mut Vec<Target<'_>>,
-    warnings: &mut Vec<String>,
-) -> Result<u64, Failure> {
-    let source = backup.source(&targets[0].log.name, &targets[0].name);
-    let topic = |name| partition_of(name).map(|(topic, _)| topic);
-    let left_out = backup.manifest.left_out.iter();
-    let left_out =
-        left_out.filter(|it| topic(it).is_some() && topic(it) == topic(&targets[0].log.name));
-    warnings.extend(left_out.map(|it| format!("the backup has left out partition {it}")));
-    let catalog = client.catalog().await.map_err(catalog_failure)?;
-    let existing = BTreeMap::from_iter(catalog.topology().logs.values().map(|it| (&it.name, it)));
-    let mark = |it: &Target<'_>| existing.get(&it.name).map(|log| log.restoring);
-    if targets.iter().any(|it| mark(it) == Some(Some(source))) {
-        let finished = targets.extract_if(.., |it| mark(it) == Some(None));
-        warnings.extend(finished.map(|it| format!("{} exists, and stays as it is", it.name)));
-    }
-    let (targets, has_archive) = (&targets[..], catalog.topology().archive.is_some());
-    let mut groups = targets
-        .iter()
-        .flat_map(|it| it.log.kept.into_iter().chain([it.group]));
-    groups.try_for_each(|it| backup.check(it))?;
-    create(client, catalog.topology(), targets, source).await?;
-    if !has_archive && targets.iter().any(|it| it.log.tiering.is_on()) {
-        warnings.push("the cluster has no archive, so all records stay on the disks; once it has one, check that the log has --tier".into());
-    }
-    let alter = async |targets: &[Target<'_>], options| {
-        let names = targets.iter().map(|it| it.name.clone()).collect();
-        client
-            .apply(&Change::AlterLogs(names, options))
-            .await
-            .map_err(unfinished)
-    };
-    // A log that has its settings keeps them, because an operator may have changed them since.
-    let is_blank = |it: &Target<'_>| {
-        existing.get(&it.name).is_none_or(|log| {
-            LogOptions::like(log) == LogOptions::like(&Log::default())
-                || it.log.kept.is_some() && log.kept.is_none()
-        })
-    };
-    let settings = |it: &Target<'_>| {
-        (
-            LogOptions::like(it.log),
-            it.log.kept.is_some(),
-            is_blank(it),
-        )
-    };
-    for alike in targets.chunk_by(|a, b| settings(a) == settings(b)) {
-        let ((options, has_kept, is_blank), log) = (settings(&alike[0]), alike[0].log);
-        if is_blank {
-            let options = options.tier(has_archive && log.tiering.is_on());
-            alter(alike, options.compact(has_kept)).await?;
+pub fn restore<'a>(
+    client: &'a Client,
+    backup: &'a Backup,
+    targets: &'a mut Vec<Target<'_>>,
+    warnings: &'a mut Vec<String>,
+) -> LocalBoxFuture<'a, Result<u64, Failure>> {
+    Box::pin(async move {
+        let source = backup.source(&targets[0].log.name, &targets[0].name);
+        let topic = |name| partition_of(name).map(|(topic, _)| topic);
+        let left_out = backup.manifest.left_out.iter();
+        let left_out =
+            left_out.filter(|it| topic(it).is_some() && topic(it) == topic(&targets[0].log.name));
+        warnings.extend(left_out.map(|it| format!("the backup has left out partition {it}")));
+        let catalog = client.catalog().await.map_err(catalog_failure)?;
+        let existing =
+            BTreeMap::from_iter(catalog.topology().logs.values().map(|it| (&it.name, it)));
+        let mark = |it: &Target<'_>| existing.get(&it.name).map(|log| log.restoring);
+        if targets.iter().any(|it| mark(it) == Some(Some(source))) {
+            let finished = targets.extract_if(.., |it| mark(it) == Some(None));
+            warnings.extend(finished.map(|it| format!("{} exists, and stays as it is", it.name)));
         }
-        if has_kept && !log.compaction.is_on() {
-            alter(alike, LogOptions::default().compact(false)).await?;
-        }
-    }
-    let (catalog, mut size) = (client.catalog().await.map_err(unfinished)?, 0);
-    for it in targets {
-        let found = catalog
-            .topology()
-            .logs
+        let (targets, has_archive) = (&targets[..], catalog.topology().archive.is_some());
+        let mut groups = targets
             .iter()
-            .find(|(_, log)| log.name == it.name);
-        let deleted = || Failure::new(Exit::Refused, format!("{} was deleted meanwhile", it.name));
-        let (&group, log) = found.ok_or_else(deleted)?;
-        let (end, mut fence) = (
-            backup.manifest.logs[&it.group].end,
-            backup.manifest.logs[&it.group].fence,
-        );
-        if catalog.last_token() < fence && fence <= backup.catalog.last_token() {
-            warnings.push(format!(
+            .flat_map(|it| it.log.kept.into_iter().chain([it.group]));
+        groups.try_for_each(|it| backup.check(it))?;
+        create(client, catalog.topology(), targets, source).await?;
+        if !has_archive && targets.iter().any(|it| it.log.tiering.is_on()) {
+            warnings.push("the cluster has no archive, so all records stay on the disks; once it has one, check that the log has --tier".into());
+        }
+        let alter = async |targets: &[Target<'_>], options| {
+            let names = targets.iter().map(|it| it.name.clone()).collect();
+            client
+                .apply(&Change::AlterLogs(names, options))
+                .await
+                .map_err(unfinished)
+        };
+        // A log that has its settings keeps them, because an operator may have changed them since.
+        let is_blank = |it: &Target<'_>| {
+            existing.get(&it.name).is_none_or(|log| {
+                LogOptions::like(log) == LogOptions::like(&Log::default())
+                    || it.log.kept.is_some() && log.kept.is_none()
+            })
+        };
+        let settings = |it: &Target<'_>| {
+            (
+                LogOptions::like(it.log),
+                it.log.kept.is_some(),
+                is_blank(it),
+            )
+        };
+        for alike in targets.chunk_by(|a, b| settings(a) == settings(b)) {
+            let ((options, has_kept, is_blank), log) = (settings(&alike[0]), alike[0].log);
+            if is_blank {
+                let options = options.tier(has_archive && log.tiering.is_on());
+                alter(alike, options.compact(has_kept)).await?;
+            }
+            if has_kept && !log.compaction.is_on() {
+                alter(alike, LogOptions::default().compact(false)).await?;
+            }
+        }
+        let (catalog, mut size) = (client.catalog().await.map_err(unfinished)?, 0);
+        for it in targets {
+            let found = catalog
+                .topology()
+                .logs
+                .iter()
+                .find(|(_, log)| log.name == it.name);
+            let deleted =
+                || Failure::new(Exit::Refused, format!("{} was deleted meanwhile", it.name));
+            let (&group, log) = found.ok_or_else(deleted)?;
+            let (end, mut fence) = (
+                backup.manifest.logs[&it.group].end,
+                backup.manifest.logs[&it.group].fence,
+            );
+            if catalog.last_token() < fence && fence <= backup.catalog.last_token() {
+                warnings.push(format!(
                 "{} loses its fencing token {fence}, which this cluster's leases have not reached",
                 it.name
             ));
-            fence = 0;
+                fence = 0;
+            }
+            alter(
+                std::slice::from_ref(it),
+                LogOptions::default().restored_end(end),
+            )
+            .await?;
+            for (from, to) in it
+                .log
+                .kept
+                .zip(log.kept)
+                .into_iter()
+                .chain([(it.group, group)])
+            {
+                size += copy(client, backup, from, to, source, fence).await?;
+            }
         }
-        alter(
-            std::slice::from_ref(it),
-            LogOptions::default().restored_end(end),
-        )
-        .await?;
-        for (from, to) in it
-            .log
-            .kept
-            .zip(log.kept)
-            .into_iter()
-            .chain([(it.group, group)])
-        {
-            size += copy(client, backup, from, to, source, fence).await?;
-        }
-    }
-    alter(targets, LogOptions::default().restoring(None)).await?;
-    Ok(size)
+        alter(targets, LogOptions::default().restoring(None)).await?;
+        Ok(size)
+    })
 }
 
 fn unfinished(error: CatalogError) -> Failure {
@@ -255,7 +259,7 @@ async fn copy(
     let mut kept = backup.catalog.topology().logs[&from]
         .is_kept()
         .then(Restoration::default);
-    let mut objects = pin!(backup.read([from].into_iter(), if kept.is_some() { 0 } else { end }));
+    let mut objects = backup.read(vec![from], if kept.is_some() { 0 } else { end });
     while let Some(bytes) = objects.try_next().await? {
         let blocks = blocks(&bytes);
         kept.iter_mut()

@@ -3,8 +3,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use futures_util::future::Either;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::stream::{self, LocalBoxStream};
 use ringwood_core::archive::Link;
 use ringwood_core::catalog::Catalog;
 use ringwood_core::client::Fetched;
@@ -98,17 +99,17 @@ impl Backup {
     /// The validated blocks of these logs, in order: one item for each of their objects that ends above `from`.
     pub fn read(
         &self,
-        groups: impl Iterator<Item = GroupId>,
+        groups: Vec<GroupId>,
         from: u64,
-    ) -> impl Stream<Item = Result<Bytes, Failure>> {
-        let reads = groups.flat_map(move |group| {
+    ) -> LocalBoxStream<'_, Result<Bytes, Failure>> {
+        let reads = groups.into_iter().flat_map(move |group| {
             let copy = &self.manifest.logs[&group];
             let pieces = copy.pieces.iter().filter(move |it| it.end > from);
             let links = copy.links.iter().filter(move |it| it.end > from);
             let pieces = pieces.map(move |it| Either::Left(self.read_piece(group, it)));
             pieces.chain(links.map(move |it| Either::Right(self.read_object(group, it))))
         });
-        stream::iter(reads).buffered(READ_COUNT_MAX)
+        stream::iter(reads).buffered(READ_COUNT_MAX).boxed_local()
     }
 
     async fn read_object(&self, group: GroupId, link: &Link) -> Result<Bytes, Failure> {

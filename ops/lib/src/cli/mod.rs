@@ -9,6 +9,7 @@ pub mod output;
 pub mod panics;
 pub mod profile;
 pub mod refusal;
+pub mod runtime;
 pub mod settings;
 pub mod signals;
 pub mod streams;

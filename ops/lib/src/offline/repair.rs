@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use futures_util::future::LocalBoxFuture;
 use ringwood_core::id::{GroupId, Index, Term, UnixSeconds};
 use ringwood_core::log::Base;
 use ringwood_core::log::footer::{SEGMENT_FOOTER_SIZE, SegmentFooter};
@@ -46,7 +47,7 @@ pub struct NotRepaired {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct DamagedSegment {
+pub struct DamagedSegment {
     number: u32,
     /// Only the state snapshot is damaged; the header and blocks are valid.
     is_state_only: bool,
@@ -67,26 +68,28 @@ struct Metadata {
 }
 
 impl Repairer<'_> {
-    pub async fn repair(
-        &self,
-        log: &Log,
+    pub fn repair<'a>(
+        &'a self,
+        log: &'a Log,
         damaged: DamagedSegment,
-        donors: &mut Donors,
-    ) -> Result<Repaired, NotRepaired> {
-        let file = segment_file(log.group, damaged.number);
-        let count = self.rewrite(log, damaged, donors).await;
-        match count {
-            Ok(count) => Ok(Repaired {
-                log: log.name.clone(),
-                file,
-                blocks: Wide(count),
-            }),
-            Err(why) => Err(NotRepaired {
-                log: log.name.clone(),
-                file,
-                why,
-            }),
-        }
+        donors: &'a mut Donors,
+    ) -> LocalBoxFuture<'a, Result<Repaired, NotRepaired>> {
+        Box::pin(async move {
+            let file = segment_file(log.group, damaged.number);
+            let count = self.rewrite(log, damaged, donors).await;
+            match count {
+                Ok(count) => Ok(Repaired {
+                    log: log.name.clone(),
+                    file,
+                    blocks: Wide(count),
+                }),
+                Err(why) => Err(NotRepaired {
+                    log: log.name.clone(),
+                    file,
+                    why,
+                }),
+            }
+        })
     }
 
     /// Returns the number of blocks fetched from other nodes.

@@ -1,8 +1,9 @@
 //! Opens the cluster client, and maps its errors to exit codes, causes and fixes.
 
 use std::collections::HashSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures_util::future::LocalBoxFuture;
 use ringwood_core::catalog::call::NO_QUORUM;
 use ringwood_core::client::LinkFault;
 use ringwood_net::client::admin::{Check, Overview};
@@ -198,6 +199,19 @@ pub async fn survey_with(client: &Client, overview: Option<&Overview>) -> Survey
         .into_iter()
         .for_each(|overview| survey.add_catalog(overview));
     survey
+}
+
+/// How long one request for a log's end takes.
+pub fn time_end_offset<'a>(
+    client: &'a Client,
+    log: &'a str,
+) -> LocalBoxFuture<'a, Result<Duration, Failure>> {
+    Box::pin(async {
+        let started = Instant::now();
+        let end = client.end_offset(log).await;
+        end.map(|_| started.elapsed())
+            .map_err(|error| fetch_failure(log, 0, error))
+    })
 }
 
 /// Like `survey`, but also starts a scrub on every node.

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use futures_util::future::LocalBoxFuture;
 use ringwood_core::frame::client::Fetch;
 use ringwood_core::frame::code::{FetchOutcome, ReadMode};
 use ringwood_core::frame::message::Message;
@@ -30,42 +31,44 @@ pub struct ElectionWatch {
 
 impl ElectionWatch {
     /// Starts polling the followers of `log` at `addresses`.
-    pub async fn watch(
-        cluster: &ClusterInfo,
-        log: &str,
+    pub fn watch<'a>(
+        cluster: &'a ClusterInfo,
+        log: &'a str,
         addresses: Vec<String>,
-    ) -> Result<Self, String> {
-        let known = cluster.logs.iter().find(|known| known.name == log);
-        let group = known
-            .ok_or_else(|| format!("log {log} does not exist"))?
-            .group;
-        // A leader rejects this offset immediately; other nodes reply `NotLeader`.
-        let request = Fetch {
-            from: u64::MAX,
-            group: group.0,
-            mode: ReadMode::Committed.code(),
-            ..Fetch::default()
-        };
-        let elected_at = Arc::new(OnceLock::new());
-        let mut pollers = Vec::new();
-        for address in addresses {
-            let (id, elected_at) = (cluster.id, Arc::clone(&elected_at));
-            let (report, connected) = oneshot::channel();
-            let watch = async move {
-                let opened = Connection::open(&address, id, None, TIMEOUT).await;
-                let _ = report.send(opened.as_ref().map(drop).map_err(|it| it.at(&address)));
-                poll(opened?.0, &request, &elected_at).await
+    ) -> LocalBoxFuture<'a, Result<Self, String>> {
+        Box::pin(async move {
+            let known = cluster.logs.iter().find(|known| known.name == log);
+            let group = known
+                .ok_or_else(|| format!("log {log} does not exist"))?
+                .group;
+            // A leader rejects this offset immediately; other nodes reply `NotLeader`.
+            let request = Fetch {
+                from: u64::MAX,
+                group: group.0,
+                mode: ReadMode::Committed.code(),
+                ..Fetch::default()
             };
-            // A runtime of its own, so that the load on the caller's does not delay it.
-            let runtime = Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.map_err(|error| error.to_string())?;
-            // If polling one node fails, another may still become leader.
-            pollers.push(spawn_blocking(move || drop(runtime.block_on(watch))));
-            connected.await.expect("connecting does not panic")?;
-        }
-        Ok(Self {
-            pollers,
-            elected_at,
+            let elected_at = Arc::new(OnceLock::new());
+            let mut pollers = Vec::new();
+            for address in addresses {
+                let (id, elected_at) = (cluster.id, Arc::clone(&elected_at));
+                let (report, connected) = oneshot::channel();
+                let watch = async move {
+                    let opened = Connection::open(&address, id, None, TIMEOUT).await;
+                    let _ = report.send(opened.as_ref().map(drop).map_err(|it| it.at(&address)));
+                    poll(opened?.0, &request, &elected_at).await
+                };
+                // A runtime of its own, so that the load on the caller's does not delay it.
+                let runtime = Builder::new_current_thread().enable_all().build();
+                let runtime = runtime.map_err(|error| error.to_string())?;
+                // If polling one node fails, another may still become leader.
+                pollers.push(spawn_blocking(move || drop(runtime.block_on(watch))));
+                connected.await.expect("connecting does not panic")?;
+            }
+            Ok(Self {
+                pollers,
+                elected_at,
+            })
         })
     }
 

@@ -1,7 +1,7 @@
 //! The flags that select records, and a cursor whose errors are those of a command.
 
+use futures_util::future::LocalBoxFuture;
 use ringwood_core::client::Isolation;
-pub use ringwood_net::client::Start;
 use ringwood_net::client::{self, Client, FetchError, StoredMessage};
 
 use crate::cli::exit::Failure;
@@ -9,6 +9,8 @@ use crate::cli::time::parse_time;
 use crate::cli::units::parse_count;
 use crate::cli::{output, refusal};
 use crate::remote::connect;
+
+pub use ringwood_net::client::Start;
 
 /// Parses `start`, `end`, an offset, or `-N`.
 pub fn parse_start(text: &str) -> Result<Start, String> {
@@ -119,31 +121,37 @@ impl<'a> Cursor<'a> {
     }
 
     /// The next records, which may be none, until the end that the log had at the start.
-    pub async fn read(&mut self) -> Result<Option<Vec<StoredMessage>>, Failure> {
-        let result = self.position.read().await;
-        if result == Err(FetchError::Unreachable) {
-            refusal::require_admitted(self.client).await?;
-        }
-        // Let the client send the read-ahead before printing blocks this thread.
-        tokio::task::yield_now().await;
-        result.map_err(|error| self.failure(error))
+    pub fn read(&mut self) -> LocalBoxFuture<'_, Result<Option<Vec<StoredMessage>>, Failure>> {
+        Box::pin(async move {
+            let result = self.position.read().await;
+            if result == Err(FetchError::Unreachable) {
+                refusal::require_admitted(self.client).await?;
+            }
+            // Let the client send the read-ahead before printing blocks this thread.
+            tokio::task::yield_now().await;
+            result.map_err(|error| self.failure(error))
+        })
     }
 
     /// Like `read`, but keeps later records, and leaves any failure to `follow`.
-    pub async fn catch_up(&mut self) -> Option<Vec<StoredMessage>> {
-        match self.position.is_at_end() {
-            true => None,
-            false => self.position.step().await.ok(),
-        }
+    pub fn catch_up(&mut self) -> LocalBoxFuture<'_, Option<Vec<StoredMessage>>> {
+        Box::pin(async move {
+            match self.position.is_at_end() {
+                true => None,
+                false => self.position.step().await.ok(),
+            }
+        })
     }
 
     /// Waits for the next records, through any outage.
-    pub async fn follow(&mut self) -> Result<Vec<StoredMessage>, Failure> {
-        let result = self.position.follow().await;
-        if result == Err(FetchError::Denied) {
-            refusal::require_admitted(self.client).await?;
-        }
-        result.map_err(|error| self.failure(error))
+    pub fn follow(&mut self) -> LocalBoxFuture<'_, Result<Vec<StoredMessage>, Failure>> {
+        Box::pin(async move {
+            let result = self.position.follow().await;
+            if result == Err(FetchError::Denied) {
+                refusal::require_admitted(self.client).await?;
+            }
+            result.map_err(|error| self.failure(error))
+        })
     }
 
     /// Says so if an open transaction has ended the reading early.

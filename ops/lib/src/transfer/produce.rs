@@ -6,6 +6,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use ringwood_kafka::topic::{Rules, enqueue, partition_for_key};
 use ringwood_net::client::{AppendError, Client, FetchError, Message, NotCommittedReason, Pending};
 use serde_json::{Value, json};
@@ -106,47 +107,50 @@ struct Producer<'a> {
 }
 
 /// Appends the lines of stdin, and prints what each partition has stored.
-pub async fn produce(
-    client: &Client,
-    options: &Options,
+pub fn produce<'a>(
+    client: &'a Client,
+    options: &'a Options,
     rules: Rules,
-    global: &Global,
-    stop: &mut Stop,
-) -> Result<Exit, Failure> {
-    let partitions = Partitions::find(client, &options.topic)?;
-    partitions.select(options.partition.as_slice())?;
-    let start = RandomState::new().hash_one(()) as usize % partitions.logs.len();
-    let mut producer = Producer {
-        options,
-        client,
-        partitions,
-        rules,
-        unkeyed_size: start * STICKY_SIZE,
-        pending: VecDeque::new(),
-        stored: BTreeMap::new(),
-        settled: 0,
-        unknown: 0,
-        failed: None,
-    };
-    let work = async {
-        let fed = producer.feed().await;
-        producer.drain().await;
-        fed.map(|()| Exit::Ok)
-    };
-    let ending = tokio::select! {
-        ending = work => ending,
-        _ = stop.requested() => Ok(Exit::Interrupted),
-    };
-    let _ = tokio::time::timeout(GRACE, producer.drain()).await;
-    producer.give_up();
-    producer.print(global)?;
-    match producer.failure() {
-        Some(failure) if client.why_unreachable().await == FetchError::OtherCluster => {
-            let fix = "if it was restored from a backup, check which records it has, and run again";
-            Err(Failure::new(failure.exit(), FetchError::OtherCluster).fix(fix))
+    global: &'a Global,
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<Exit, Failure>> {
+    Box::pin(async move {
+        let partitions = Partitions::find(client, &options.topic)?;
+        partitions.select(options.partition.as_slice())?;
+        let start = RandomState::new().hash_one(()) as usize % partitions.logs.len();
+        let mut producer = Producer {
+            options,
+            client,
+            partitions,
+            rules,
+            unkeyed_size: start * STICKY_SIZE,
+            pending: VecDeque::new(),
+            stored: BTreeMap::new(),
+            settled: 0,
+            unknown: 0,
+            failed: None,
+        };
+        let work = async {
+            let fed = producer.feed().await;
+            producer.drain().await;
+            fed.map(|()| Exit::Ok)
+        };
+        let ending = tokio::select! {
+            ending = work => ending,
+            _ = stop.requested() => Ok(Exit::Interrupted),
+        };
+        let _ = tokio::time::timeout(GRACE, producer.drain()).await;
+        producer.give_up();
+        producer.print(global)?;
+        match producer.failure() {
+            Some(failure) if client.why_unreachable().await == FetchError::OtherCluster => {
+                let fix =
+                    "if it was restored from a backup, check which records it has, and run again";
+                Err(Failure::new(failure.exit(), FetchError::OtherCluster).fix(fix))
+            }
+            failure => failure.map_or(ending, Err),
         }
-        failure => failure.map_or(ending, Err),
-    }
+    })
 }
 
 impl Producer<'_> {

@@ -1,7 +1,6 @@
 //! `bench reads`: compares lease reads with quorum reads.
 
 use std::fmt;
-use std::time::Instant;
 
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::{Global, parse_log_name};
@@ -58,12 +57,7 @@ pub(super) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
     while samples[0].len() < BATCH_COUNT + args.count {
         for (client, samples) in clients.iter().zip(&mut samples) {
             for _ in 0..BATCH_COUNT {
-                let started = Instant::now();
-                client
-                    .end_offset(&args.log)
-                    .await
-                    .map_err(|error| connect::fetch_failure(&args.log, 0, error))?;
-                samples.push(started.elapsed());
+                samples.push(connect::time_end_offset(client, &args.log).await?);
             }
         }
     }

@@ -6,6 +6,7 @@ pub mod tally;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use ringwood_core::limits::{APPEND_RECORD_COUNT_MAX, LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX};
 use ringwood_net::client::{AppendError, Durability, Message};
 use ringwood_net::client::{Client, Outcome, Pending};
@@ -24,29 +25,31 @@ const GRACE: Duration = Duration::from_secs(1);
 const PENDING_COUNT_MAX: usize = 16_384;
 
 /// Appends until the source ends, a record fails or a signal arrives. The source starts after `skip` records.
-pub async fn append(
-    client: &Client,
-    log: &str,
-    options: &Options,
+pub fn append<'a>(
+    client: &'a Client,
+    log: &'a str,
+    options: &'a Options,
     source: Source,
     skip: u64,
-    stop: &mut Stop,
-) -> (Tally, Ending) {
-    let appender = Appender {
-        client: &client.with_token(options.fence.unwrap_or(0)),
-        options,
-        log,
-        source,
-        size_max: RECORD_SIZE_MAX as u64,
-        pending: VecDeque::new(),
-        tally: Tally::new(skip),
-        ending: None,
-        give_up_at: None,
-    };
-    match options.is_atomic() {
-        true => appender.run_atomic(stop).await,
-        false => appender.run(stop).await,
-    }
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, (Tally, Ending)> {
+    Box::pin(async move {
+        let appender = Appender {
+            client: &client.with_token(options.fence.unwrap_or(0)),
+            options,
+            log,
+            source,
+            size_max: RECORD_SIZE_MAX as u64,
+            pending: VecDeque::new(),
+            tally: Tally::new(skip),
+            ending: None,
+            give_up_at: None,
+        };
+        match options.is_atomic() {
+            true => appender.run_atomic(stop).await,
+            false => appender.run(stop).await,
+        }
+    })
 }
 
 /// The log's limit for a record, if the cluster answers.
