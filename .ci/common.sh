@@ -1,29 +1,45 @@
 # shellcheck shell=bash
-# Shared by .ci/run and .ci/soak.
+# Shared by the scripts in this folder.
 
-# Every crate is built once, so incremental state would only cost time.
-export CARGO_INCREMENTAL=0
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 
+# Incremental state only costs time in a new build folder. But changing the setting compiles our crates
+# again, so it follows what the folder has.
+if [[ -n $(ls -A "$target/debug/incremental" 2>/dev/null) ]]; then
+    export CARGO_PROFILE_DEV_INCREMENTAL=true
+else
+    export CARGO_PROFILE_DEV_INCREMENTAL=false
+fi
+
+# Prints a command and runs it.
 step() {
-    printf '\n== %s (at %s s)\n' "$*" "$SECONDS"
-    "$@"
+    if [[ -v is_dry_run ]]; then
+        echo "$*"
+    else
+        printf '\n== %s (at %s s)\n' "$*" "$SECONDS"
+        "$@"
+    fi
+}
+
+# Runs an installer. Stages can run side by side, and installers cannot.
+exclusively() {
+    mkdir -p "$target"
+    flock --close "$target/install.lock" "$@"
 }
 
 # Installs the Kafka clients that the tests drive, and the linters and validators, and puts them on the PATH.
 install_python_tools() {
-    local venv
-    venv=$(realpath -m "${CARGO_TARGET_DIR:-target}/python")
+    local venv=$target/python
     install_missing kcat:kcat python3:python3
     python3 -c 'import ensurepip' || install_missing python3-venv:python3-venv
-    python3 -m venv "$venv"
-    "$venv/bin/pip" install --quiet --requirement ops/tests/kafka/requirements.txt --requirement .ci/requirements.txt
+    [[ -x $venv/bin/pip ]] || exclusively python3 -m venv "$venv"
+    exclusively "$venv/bin/pip" install --quiet --requirement ops/tests/kafka/requirements.txt --requirement .ci/requirements.txt
     export PATH=$venv/bin:$PATH
 }
 
 # Installs SeaweedFS, the S3 server of the backup tests, from conda-forge. Debian does not package it.
 install_s3_server() {
-    local prefix
-    prefix=$(realpath -m "${CARGO_TARGET_DIR:-target}/seaweedfs")
+    local prefix=$target/seaweedfs
     export PATH=$PATH:$prefix/bin
     if command -v weed >/dev/null; then
         return
@@ -43,7 +59,7 @@ install_missing() {
     done
     ((${#missing[@]})) || return 0
     ((EUID == 0)) || sudo=(sudo)
-    "${sudo[@]}" apt-get update -qq
-    "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive \
+    exclusively "${sudo[@]}" apt-get update -qq
+    exclusively "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive \
         apt-get install -y -qq --no-install-recommends "${missing[@]}"
 }

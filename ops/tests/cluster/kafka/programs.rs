@@ -73,11 +73,13 @@ fn streams_counts_and_joins_exactly_once_and_restores_its_state() {
 }
 
 #[test]
+#[ignore = "`.ci/soak kafka` runs it"]
 fn connect_keeps_connectors_and_offsets_over_a_restart_of_everything() {
     run("ConnectProgram", &[]);
 }
 
 #[test]
+#[ignore = "`.ci/soak kafka` runs it"]
 fn mirror_maker_moves_topics_and_group_offsets_from_apache_kafka() {
     let Some(jars) = built("jars") else { return };
     let (dir, guide) = (tempdir(), source("../../../docs/use/migrating.md"));

@@ -1,0 +1,90 @@
+# shellcheck shell=bash
+# Runs the stages of .ci/run and .ci/soak. Such a script defines a function `stage_NAME` for each name in the
+# array `all`, and then calls `run_stages`. A stage ends at its first failure, and the next one starts.
+# shellcheck disable=SC2154 # The script sets `all`.
+
+# Takes a stage, and stores its exit code and duration.
+run_stage() {
+    local started=$SECONDS
+    # Not `(...) || code=$?`, which would turn `set -e` off within the stage.
+    set +e
+    (
+        set -e
+        "stage_$1"
+    )
+    echo "$? $((SECONDS - started))" >"$results/$1"
+    set -e
+}
+
+# Takes the script's name and the stages. Fails if one of them has not passed.
+print_results() {
+    local name code seconds result status=0
+    printf '\n%-10s %-10s %7s  %s\n' stage result time command
+    for name in "${@:2}"; do
+        result=unfinished seconds=-
+        if [[ -s $results/$name ]]; then
+            read -r code seconds <"$results/$name"
+            if ((code == 0)); then result=passed; else result=FAILED; fi
+        fi
+        [[ $result == passed ]] || status=1
+        printf '%-10s %-10s %5s s  %s\n' "$name" "$result" "$seconds" "$1 $name"
+    done
+    if ((status == 0)); then result=passed; else result=FAILED; fi
+    printf '%s in %s s\n' "$result" "$SECONDS"
+    return "$status"
+}
+
+# Takes the script's name and its arguments. The stage that `idle_stage` names runs beside the others, in the CPU
+# time that they leave.
+run_stages() {
+    local script=$1 word name chosen=() idle_pid=
+    local usage="usage: $script [--dry-run] [STAGE...]; the stages are: ${all[*]}"
+    for word in "${@:2}"; do
+        case $word in
+        -h | --help)
+            echo "$usage"
+            return
+            ;;
+        --dry-run) is_dry_run=1 ;;
+        *)
+            if ! declare -F "stage_$word" >/dev/null; then
+                printf "error: unknown stage '%s'\n%s\n" "$word" "$usage" >&2
+                exit 2
+            fi
+            [[ " ${chosen[*]} " == *" $word "* ]] || chosen+=("$word")
+            ;;
+        esac
+    done
+    ((${#chosen[@]})) || chosen=("${all[@]}")
+    if [[ -v is_dry_run ]]; then
+        for name in "${chosen[@]}"; do "stage_$name"; done
+        return
+    fi
+
+    results=$(mktemp -d)
+    trap 'rm -rf "$results"' EXIT
+    trap '[[ -z $idle_pid ]] || kill -- "-$idle_pid" 2>/dev/null || true
+        print_results "$script" "${chosen[@]}" || true
+        exit 130' INT TERM HUP
+    for name in "${chosen[@]}"; do
+        if [[ $name == "${idle_stage:-}" && ${#chosen[@]} -gt 1 ]]; then
+            # A process group of its own, so that the trap can end all of it.
+            set -m
+            (
+                chrt --idle --pid 0 "$BASHPID" || true
+                run_stage "$name"
+            ) &>"$results/idle.log" </dev/null &
+            idle_pid=$!
+            set +m
+        else
+            printf '\n==== %s\n' "$name"
+            run_stage "$name"
+        fi
+    done
+    if [[ -n $idle_pid ]]; then
+        printf '\n==== %s\n' "$idle_stage"
+        wait "$idle_pid" || true
+        cat "$results/idle.log"
+    fi
+    print_results "$script" "${chosen[@]}"
+}
