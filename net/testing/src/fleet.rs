@@ -20,7 +20,7 @@ use crate::address::unused_address;
 use crate::environment::{current, tempdir};
 use crate::journal::skip_journal_fill;
 use crate::nodes::Nodes;
-use crate::process::{Served, command, feed, json, pid_of, start, stderr, succeed};
+use crate::process::{Served, command, feed, json, pid_of, start_captured, stderr, succeed};
 use crate::wait::HANG_TIMEOUT;
 
 pub struct Fleet {
@@ -175,7 +175,8 @@ impl Fleet {
 
     pub fn serve(&mut self, name: &str, args: &str) {
         skip_journal_fill(&self.dir(name));
-        let served = start(&mut self.command(&format!("serve {name} --spin never {args}")));
+        let served =
+            start_captured(&mut self.command(&format!("serve {name} --spin never {args}")));
         self.running.insert(name.into(), served);
     }
 

@@ -8,7 +8,7 @@ use ringwood_net::Client;
 use crate::address::unused_address;
 use crate::journal::skip_journal_fill;
 use crate::poll::await_health;
-use crate::process::{Served, command, start, succeed};
+use crate::process::{Served, command, start_captured, succeed};
 
 /// Directories and addresses of a cluster's nodes.
 pub struct Nodes {
@@ -36,7 +36,7 @@ impl Nodes {
 
     pub fn serve(&self, binary: &str, position: usize, args: &str) -> Served {
         skip_journal_fill(&self.dirs[position]);
-        start(command(binary, &format!("serve {args}")).arg(&self.dirs[position]))
+        start_captured(command(binary, &format!("serve {args}")).arg(&self.dirs[position]))
     }
 
     pub fn serve_all(&self, binary: &str, args: &str) -> Vec<Served> {

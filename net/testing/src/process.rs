@@ -37,10 +37,27 @@ pub fn clear_environment(command: &mut Command) {
 
 /// Starts a `serve` command and waits until it is ready.
 pub fn start(command: &mut Command) -> Served {
-    let mut served = Served(command.stdout(Stdio::piped()).spawn().unwrap());
-    let line = next_line(&mut BufReader::new(served.0.stdout.take().unwrap()));
+    await_ready(Served(command.stdout(Stdio::piped()).spawn().unwrap()))
+}
+
+/// Like `start`, but the node's log is shown only if the test fails.
+pub(crate) fn start_captured(command: &mut Command) -> Served {
+    let command = command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut node = Served(command.spawn().unwrap());
+    let (pid, log) = (node.0.id(), BufReader::new(node.0.stderr.take().unwrap()));
+    // The standard harness also captures what a test's threads print.
+    std::thread::spawn(move || {
+        for line in log.lines().map_while(Result::ok) {
+            eprintln!("[{pid}] {line}");
+        }
+    });
+    await_ready(node)
+}
+
+fn await_ready(mut node: Served) -> Served {
+    let line = next_line(&mut BufReader::new(node.0.stdout.take().unwrap()));
     assert!(line.starts_with("ready "), "{line}");
-    served
+    node
 }
 
 #[track_caller]
@@ -106,7 +123,7 @@ pub struct Served(pub Child);
 
 impl Served {
     pub fn start(dir: &Path) -> Self {
-        start(ringwood("").arg("serve").arg(dir))
+        start_captured(ringwood("").arg("serve").arg(dir))
     }
 
     /// Waits for the process to exit, and returns its exit code.

@@ -16,6 +16,7 @@ mod diverged;
 mod full_disk;
 mod gossip;
 mod growth;
+mod harness;
 mod host;
 mod identity;
 mod input;
