@@ -9,7 +9,7 @@ pub(crate) mod stores;
 
 use std::process::Command;
 
-use ringwood_testing::{Fleet, eventually, feed, setting, stderr, unused_address};
+use ringwood_testing::{Fleet, feed, setting, stderr, unused_address};
 use serde_json::Value;
 
 #[track_caller]
@@ -42,9 +42,7 @@ fn a_restored_cluster_has_the_records_settings_tokens_and_users() {
     old.run("log trim trimmed --before 150");
     old.run("log trim emptied --before 100");
     (0..9).for_each(|n| _ = old.feed(&format!("append compacted --key k{}", n % 3), "v\n"));
-    eventually("the log is compacted", || {
-        old.run("read compacted").lines().count() == 3
-    });
+    old.await_read("compacted", "the log is compacted", |it| it.len() == 3);
     let location = old.dir("backup").display().to_string();
     old.run(&format!("backup create {location}"));
     // A change that only the second backup holds. 70 records need two segments.

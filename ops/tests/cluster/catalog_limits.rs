@@ -185,7 +185,9 @@ fn a_log_with_a_granularity_serves_and_stores_little_more_than_its_size_limit() 
     for log in ["coarse", "fine"] {
         fleet.run(&format!("append {log} --count 300 --size 100000"));
     }
-    eventually("at most 2 MB are served", || first_offset("fine") >= 280);
+    fleet.await_status("at most 2 MB are served", |it| {
+        it.logs["fine"].first_offset >= 280
+    });
     let files = fleet.dir(&format!("n1/log-{}", client.log_id("fine").unwrap()));
     eventually("at most 4 MB are stored", || {
         let sizes = fs::read_dir(&files)

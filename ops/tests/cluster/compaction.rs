@@ -102,7 +102,8 @@ async fn every_reader_sees_one_log_with_the_original_offsets() {
     }
     let mut all = read(&fleet, "");
     fleet.run(&format!("log alter c {EAGER} --yes"));
-    eventually("it is cleaned", || offsets(&fleet, "") == [1, 3, 4, 5, 7]);
+    fleet.await_read("c", "it is cleaned", |it| it.len() <= 5);
+    assert_eq!(offsets(&fleet, ""), [1, 3, 4, 5, 7]);
     all.retain(|it| !["0", "2", "6"].map(Value::from).contains(&it["offset"]));
     assert!(read(&fleet, "") == all);
     assert_eq!(offsets(&fleet, "--from 2 --count 2"), [3, 4]);
@@ -180,9 +181,7 @@ fn space_returns_and_no_deleted_key_does_after_an_absence_and_a_replacement() {
     // Tombstones must outlast each read that is checked.
     let purge = |fleet: &Fleet, table: &Table| {
         fleet.run("log alter c --retain-tombstones-for 0s --yes --timeout 60s");
-        eventually("tombstones are gone", || {
-            read(fleet, "").len() == table.len()
-        });
+        fleet.await_read("c", "tombstones are gone", |it| it.len() == table.len());
         await_cleaned(fleet, table);
         fleet.run("log alter c --retain-tombstones-for 1h --yes --timeout 60s");
     };

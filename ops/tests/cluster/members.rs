@@ -43,7 +43,9 @@ fn a_move_obeys_the_rate_limit_until_it_is_lifted() {
         "the copy is too fast"
     );
     fleet.change("cluster set --move-rate-limit off");
-    eventually("the move ends", || !operation());
+    fleet.await_overview("the move ends", |it| {
+        it.operations.iter().all(|it| it.ended_at.is_some())
+    });
     assert_eq!(fleet.json("cluster show")["move_rate_limit"], Value::Null);
     assert_eq!(fleet.members("name"), ["n2"]);
 }

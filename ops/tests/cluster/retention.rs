@@ -25,11 +25,11 @@ fn retention_by_age_expires_quiet_logs() {
     nodes.run(current(), "append small", "expires\n");
     nodes.run(current(), "append large --count 5000 --size 1000", "");
     eventually("the records expire and their files are deleted", || {
-        [0, 1].map(|log| log_field(&nodes, log, "first_offset")) == [Some(5_000), Some(1)]
-            && nodes
-                .dirs
-                .iter()
-                .all(|dir| segment_count(dir, 1) + segment_count(dir, 2) == 0)
+        nodes
+            .dirs
+            .iter()
+            .all(|dir| segment_count(dir, 1) + segment_count(dir, 2) == 0)
+            && [0, 1].map(|log| log_field(&nodes, log, "first_offset")) == [Some(5_000), Some(1)]
     });
 
     // The node that was down catches up with logs that have no segment left. The quorum needs it.

@@ -2,6 +2,7 @@
 
 use std::fmt::{Debug, Display};
 
+use ringwood_net::Record;
 use ringwood_net::client::admin::Overview;
 use ringwood_net::client::{Client, ClientBuilder, ClusterStatus, FetchError};
 
@@ -94,12 +95,26 @@ impl Fleet {
         });
     }
 
+    /// Waits for the records that a reader of the whole log gets.
+    #[track_caller]
+    pub fn await_read(&self, log: &str, what: &str, condition: impl Fn(&[Record]) -> bool) {
+        let read = async |client: &Client| client.log(log).read(..).await?.collect().await;
+        wait_for_ok(what, || {
+            let records = ask(&self.builder(), read)?.map_err(|it| it.to_string())?;
+            let offsets = || {
+                format!(
+                    "offsets {:?}",
+                    Vec::from_iter(records.iter().map(|it| it.offset))
+                )
+            };
+            condition(&records).then_some(()).ok_or_else(offsets)
+        });
+    }
+
     /// Waits until a log has these values, one per line. Then checks that `read` prints them.
     #[track_caller]
     pub fn await_records(&self, log: &str, expected: &str) {
-        let read = async |client: &Client| client.log(log).read(..).await?.collect().await;
-        let what = format!("{log} has {expected:.200}");
-        await_answer(&self.builder(), &what, read, |records| {
+        self.await_read(log, &format!("{log} has {expected:.200}"), |records| {
             let values = records.iter().map(|it| it.text().unwrap_or_default());
             values.eq(expected.lines())
         });

@@ -162,5 +162,5 @@ fn compaction_waits_while_a_backup_holds_its_lease() {
     std::thread::sleep(std::time::Duration::from_secs(3));
     assert_eq!(read(), "1\n2\n3\n");
     fleet.run("lease release kafka/backup --holder h");
-    eventually("the log is compacted", || read() == "3\n");
+    fleet.await_records("c", "3\n");
 }

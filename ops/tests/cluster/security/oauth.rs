@@ -295,9 +295,10 @@ fn a_token_admits_its_user_until_it_expires_and_keys_outlast_an_outage() {
     assert!(reading.receive::<FetchRequest>(12).is_err());
     greedy.call(9, &produce("none", 0, record(vec![0; 16 << 20])));
     assert!(!is_served(&mut greedy));
-    eventually(
+    it.fleet.await_read(
+        "app-0",
         "the held records are stored, except the deleted user's",
-        || it.fleet.run("read app-0").lines().count() == 10,
+        |it| it.len() == 10,
     );
     let reply = it.log_in(&mut renewed, "old", &groups(20_000)).unwrap();
     assert!(reply.session_lifetime_ms > 500_000 && is_served(&mut renewed));

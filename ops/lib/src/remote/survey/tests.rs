@@ -1,7 +1,6 @@
-use ringwood_core::frame::client::{GroupStatus, PeerStatus, ReplicaStatus, StageStatus};
-use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
+use ringwood_core::frame::code::ReplicaState;
 
-use super::samples::{answer, large, led, own, survey};
+use super::samples::{answer, led, own, survey};
 use super::*;
 
 fn states(survey: &Survey) -> Vec<&str> {

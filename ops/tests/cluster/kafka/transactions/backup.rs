@@ -3,9 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 
-use ringwood_testing::{
-    Fleet, HANG_TIMEOUT, eventually, feed, stderr, succeed, tempdir, unused_address,
-};
+use ringwood_testing::{Fleet, HANG_TIMEOUT, feed, stderr, succeed, tempdir, unused_address};
 
 use super::{Brokers, LONG_TIMEOUT_MS, Producer};
 use crate::backup::s3::Mock;
@@ -25,7 +23,7 @@ fn a_restored_transaction_is_in_all_its_partitions_and_offsets_or_in_none() {
             }
         });
         let fleet = &brokers.fleet;
-        eventually("one has committed", || !fleet.run("read t-0").is_empty());
+        fleet.await_read("t-0", "one has committed", |it| !it.is_empty());
         let create = format!("backup create {location}");
         let outputs = [(); 4].map(|()| feed(&mut fleet.command(&create), b""));
         is_done.store(true, Ordering::Relaxed);
