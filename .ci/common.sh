@@ -11,12 +11,17 @@ else
     export CARGO_PROFILE_DEV_INCREMENTAL=false
 fi
 
+# Only `--dry-run` sets it.
+unset is_dry_run
+
 # Prints a command and runs it.
 step() {
+    local quoted
+    printf -v quoted '%q ' "$@"
     if [[ -v is_dry_run ]]; then
-        echo "$*"
+        echo "${quoted% }"
     else
-        printf '\n== %s (at %s s)\n' "$*" "$SECONDS"
+        printf '\n== %s(at %s s)\n' "$quoted" "$SECONDS"
         "$@"
     fi
 }
@@ -58,7 +63,8 @@ install_missing() {
         PATH=$PATH:/usr/sbin:/sbin command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
     done
     ((${#missing[@]})) || return 0
-    ((EUID == 0)) || sudo=(sudo)
+    # A stage cannot read a password from the terminal.
+    ((EUID == 0)) || sudo=(sudo --non-interactive)
     exclusively "${sudo[@]}" apt-get update -qq
     exclusively "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive \
         apt-get install -y -qq --no-install-recommends "${missing[@]}"

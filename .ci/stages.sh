@@ -16,6 +16,23 @@ run_stage() {
     set -e
 }
 
+run_idle_stage() {
+    chrt --idle --pid 0 "$BASHPID" || true
+    run_stage "$idle_stage"
+}
+
+# Bash handles no signal while a command runs in the foreground. Each job gets a process group of its own.
+start_job() {
+    set -m
+    "$@" </dev/null &
+    set +m
+}
+
+stop_stages() {
+    local pid
+    for pid in $(jobs -p); do kill -- "-$pid" 2>/dev/null || true; done
+}
+
 # Takes the script's name and the stages. Fails if one of them has not passed.
 print_results() {
     local name code seconds result status=0
@@ -63,22 +80,16 @@ run_stages() {
 
     results=$(mktemp -d)
     trap 'rm -rf "$results"' EXIT
-    trap '[[ -z $idle_pid ]] || kill -- "-$idle_pid" 2>/dev/null || true
-        print_results "$script" "${chosen[@]}" || true
-        exit 130' INT TERM HUP
+    trap 'stop_stages; print_results "$script" "${chosen[@]}" || true; exit 130' INT TERM HUP
+    if ((${#chosen[@]} > 1)) && [[ " ${chosen[*]} " == *" ${idle_stage:-} "* ]]; then
+        start_job run_idle_stage &>"$results/idle.log"
+        idle_pid=$!
+    fi
     for name in "${chosen[@]}"; do
-        if [[ $name == "${idle_stage:-}" && ${#chosen[@]} -gt 1 ]]; then
-            # A process group of its own, so that the trap can end all of it.
-            set -m
-            (
-                chrt --idle --pid 0 "$BASHPID" || true
-                run_stage "$name"
-            ) &>"$results/idle.log" </dev/null &
-            idle_pid=$!
-            set +m
-        else
+        if [[ -z $idle_pid || $name != "$idle_stage" ]]; then
             printf '\n==== %s\n' "$name"
-            run_stage "$name"
+            start_job run_stage "$name"
+            wait $! || true
         fi
     done
     if [[ -n $idle_pid ]]; then

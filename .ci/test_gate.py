@@ -8,6 +8,7 @@ from inventory import ROOT, Command, Target, problems
 
 SCRIPT = """
 set -euo pipefail
+export is_dry_run=inherited
 source .ci/common.sh
 source .ci/stages.sh
 all=(idle bad good)
@@ -15,7 +16,7 @@ idle_stage=idle
 stage_idle() { step false; }
 stage_bad() { step false; step echo unreachable; }
 stage_good() { step true; }
-stage_interrupted() { kill -TERM $$; false; }
+stage_interrupted() { kill -TERM $$; sleep 20; echo unreachable; }
 run_stages gate "$@"
 """
 
@@ -41,7 +42,8 @@ class Stages(unittest.TestCase):
         self.assertIn("unknown stage 'god'", self.check("good god", 2, ""))
 
     def test_an_interrupted_run_shows_what_is_left(self):
-        self.check("good interrupted bad", 130, "good passed, interrupted unfinished, bad unfinished")
+        output = self.check("good interrupted bad", 130, "good passed, interrupted unfinished, bad unfinished")
+        self.assertNotIn("unreachable", output)
 
     def test_a_dry_run_only_prints(self):
         self.assertEqual(self.check("--dry-run bad", 0, ""), "false\necho unreachable\n")
