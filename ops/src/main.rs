@@ -41,6 +41,7 @@ fn main() -> ExitCode {
 async fn run(cli: Cli) -> Result<ExitCode, Failure> {
     let global = cli.global;
     remote::connect::require_profile_cluster(&global).await?;
+    let measures = matches!(cli.verb, Verb::Bench(_) | Verb::Check(_) | Verb::Doctor(_));
     let exit = match cli.verb {
         Verb::Dev(args) => dev::run(args).await,
         Verb::Append(args) => append::run(args, &global).await,
@@ -76,6 +77,9 @@ async fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Verb::Generate(args) => generate::run(args),
         Verb::Sim(args) => sim::run(&args, &global).await,
     };
+    if measures && exit.is_ok() {
+        serve::warn_of_debug_build();
+    }
     exit.map(ExitCode::from)
 }
 

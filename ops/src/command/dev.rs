@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ringwood_bench::environment::IS_DEBUG_BUILD;
 use ringwood_core::limits::VOTER_COUNT_MAX;
 use ringwood_net::client::Client;
 use ringwood_net::client::admin::Change;
@@ -134,11 +133,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             .find_map(|it| it.url.clone())
             .unwrap_or_default(),
     };
-    if IS_DEBUG_BUILD {
-        output::message(
-            "warning: this debug build is slow, and not for measuring; install the optimised one with: cargo install --locked --path ops",
-        );
-    }
+    super::serve::warn_of_debug_build();
     tokio::select! {
         () = wait_for_leaders_with(nodes.endpoints(), &brokers, secure.map(|it| it.nodes[0].0.clone())) => {
             // A closed pipe does not stop the cluster.

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ringwood_bench::environment::IS_DEBUG_BUILD;
 use ringwood_core::shard::Retention;
 use ringwood_core::topology::CATALOG;
 use ringwood_net::config::read_topology;
@@ -337,6 +338,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     if args.die_with.is_none() {
         output::message(format!("storage: {}", node.storage()));
         warn_of_storage(&args.dir);
+        warn_of_debug_build();
         tls::warn_of_plaintext(&node, &ports);
         if let Some(memory) = node.memory() {
             output::message(memory);
@@ -412,6 +414,14 @@ pub(super) fn warn_of_storage(dir: &Path) {
             "warning: {}\n  fix: {}",
             warning.cause, warning.fix
         ));
+    }
+}
+
+pub(crate) fn warn_of_debug_build() {
+    if IS_DEBUG_BUILD {
+        output::message(
+            "warning: this debug build is slow, and not for measuring; install the optimised one with: cargo install --locked --path ops",
+        );
     }
 }
 

@@ -5,11 +5,12 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Stdio;
 
+use ringwood_bench::environment::IS_DEBUG_BUILD;
 use ringwood_net::ring::{Ring, RingOptions};
 use ringwood_testing::file_system::file_systems;
 use ringwood_testing::{
-    Dev, await_death, eventually, feed, json, next_line, pid_of, reserve_ports, ringwood, skip,
-    skip_journal_fill, stderr, tempdir,
+    Dev, Fleet, await_death, eventually, feed, json, next_line, pid_of, reserve_ports, ringwood,
+    skip, skip_journal_fill, stderr, tempdir,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -314,4 +315,21 @@ fn check_perf_appends_only_to_an_empty_or_named_log() {
     assert_eq!(named.status.code(), Some(4), "{}", stderr(&named));
     dev.await_offsets(0, "2000", "4001");
     assert_eq!(dev.end(Signal::TERM), Some(0));
+}
+
+#[test]
+fn a_debug_build_warns_in_the_server_log_and_after_each_measurement() {
+    let mut fleet = Fleet::init(1, "--logs a --shards 1");
+    crate::security::serve(&mut fleet, "n1", "");
+    fleet.await_health();
+    let commands = [
+        "bench reads --log a --count 100",
+        "check perf",
+        "doctor --dir new",
+    ];
+    let messages = commands.map(|args| stderr(&feed(&mut fleet.command(args), b"")));
+    let log = std::fs::read_to_string(fleet.dir("n1.log")).unwrap();
+    for text in messages.iter().chain([&log]) {
+        assert_eq!(text.contains("not for measuring"), IS_DEBUG_BUILD, "{text}");
+    }
 }
