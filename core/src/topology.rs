@@ -68,8 +68,10 @@ impl Level {
     pub const V2: Self = Self(2);
     /// Release 0.1.3: large appends.
     pub const V3: Self = Self(3);
+    /// Release 0.1.4: the cluster's identity, exact grants and revoked certificates.
+    pub const V4: Self = Self(4);
     /// The highest level that this release supports.
-    pub const LATEST: Self = Self::V3;
+    pub const LATEST: Self = Self::V4;
 }
 
 /// Release 0.1.1 stores a flag. It cannot parse a number, so it never uses a state of a higher level.

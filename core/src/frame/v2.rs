@@ -36,6 +36,8 @@ pub const VERSION: u8 = 2;
 pub(crate) const VERSION_3: u8 = 3;
 /// The same from a node that supports feature level 3.
 pub(crate) const VERSION_4: u8 = 4;
+/// The same from a node that supports feature level 4.
+pub(crate) const VERSION_5: u8 = 5;
 
 /// Errors name a version 1 kind. A damaged version 2 frame is reported as a damaged handshake.
 pub(super) const REPORTED_KIND: Kind = Kind::Hello;

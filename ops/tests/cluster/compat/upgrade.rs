@@ -186,7 +186,7 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
     eventually("the old node is refused", || {
         fs::read_to_string(&log)
             .unwrap()
-            .contains("speaks wire version 4")
+            .contains("speaks wire version 5")
     });
     drop(stale);
     served.push(nodes.serve(current(), 2, "--spin never"));
@@ -200,7 +200,7 @@ fn a_node_can_go_back_to_0_1_2_after_a_refused_upgrade() {
     let mut fleet = Fleet::start_with(&old, 3, "--shards 1");
     fleet.await_health();
     let warning = stderr(&feed(&mut fleet.command("cluster upgrade"), b"")).to_string();
-    assert!(warning.contains("level stays below 3"), "{warning}");
+    assert!(warning.contains("level stays below 4"), "{warning}");
     fleet.kill("n1");
     fleet.serve("n1", "");
     fleet.await_health();
