@@ -54,6 +54,12 @@ pub fn era_of(revision: u64) -> u64 {
     revision >> ERA_SHIFT
 }
 
+/// Whether two values of [`Topology::identity`] are known to belong to different clusters.
+#[must_use]
+pub fn are_foreign(one: u64, other: u64) -> bool {
+    one != other && one.min(other) > 0
+}
+
 /// The formats and rules that every node of a cluster supports. It only rises.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "StoredLevel", into = "StoredLevel")]
@@ -122,6 +128,13 @@ pub struct Topology {
     /// It is stored from [`Level::V3`] on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub archive: Option<Archive>,
+    /// A random number that distinguishes the cluster from others with the same names, or 0 before it is
+    /// committed. This and the next are stored from [`Level::V4`] on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub identity: u64,
+    /// The latest revision that may have taken a right away.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub access_revision: u64,
 }
 
 /// A node. One that lost its disk returns with a new id, so two may share a name or an address.
@@ -181,7 +194,11 @@ pub struct Log {
     /// Its kept log, once compaction has been turned on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub kept: Option<GroupId>,
-    /// The restores and recoveries that may have cut it, oldest first.
+    /// The epoch of its first Kafka batches, above those of deleted logs with its name. It is stored from
+    /// [`Level::V4`] on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub first_epoch: i32,
+    /// The restores, recoveries and accepted losses that may have cut it, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restores: Vec<RestorePoint>,
     /// The nodes that a Kafka client has chosen, the preferred leader first. Some may have been replaced
@@ -220,14 +237,14 @@ pub fn replication_factor(voter_count: usize, has_spare: bool) -> usize {
     voter_count - usize::from(has_spare && voter_count == SPARED_FACTOR + 1)
 }
 
-/// Where a restore or recovery has cut a log. Earlier readers may know other records from there on.
+/// Where a restore, a recovery or an accepted loss has cut a log. Earlier readers may know other records from there on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestorePoint {
     /// The epoch of Kafka batches from then on. It is 0 before the first restore.
     pub epoch: i32,
     /// The log's end in the backup, or on the forced replica.
     pub offset: u64,
-    /// The first Raft term after a recovery. It is 0 after a restore.
+    /// The first Raft term after a recovery or an accepted loss. It is 0 after a restore.
     #[serde(default, skip_serializing_if = "is_default")]
     pub term: u64,
 }
@@ -382,6 +399,17 @@ pub struct ReplicaSummary {
     pub is_leader: bool,
     /// It is neither unsure nor diverged, so it can count toward a quorum.
     pub is_healthy: bool,
+    /// Given while it knows no leader. Release 0.1.3 omits it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub end: Option<ReplicaEnd>,
+}
+
+/// Where a replica's log ends, committed or not. The greatest wins the election after an accepted loss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ReplicaEnd {
+    pub term: Term,
+    pub index: Index,
+    pub offset: u64,
 }
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -429,6 +457,12 @@ impl Log {
         let leaving = self.declared_replicas(None).into_iter();
         let leaving = leaving.filter(|it| !to.contains(it));
         to.iter().copied().chain(leaving).collect()
+    }
+
+    /// The epoch in its Kafka batches.
+    #[must_use]
+    pub fn record_epoch(&self) -> i32 {
+        self.restores.last().map_or(self.first_epoch, |it| it.epoch)
     }
 
     /// Its name in messages.
@@ -485,6 +519,8 @@ impl Topology {
             next_group: GroupId(logs.iter().map(|log| log.group.0).max().unwrap_or(0) + 1),
             move_rate_limit: None,
             archive: None,
+            identity: 0,
+            access_revision: 0,
         }
     }
 
@@ -504,6 +540,13 @@ impl Topology {
     #[must_use]
     pub fn awaits_epoch(&self) -> bool {
         self.revision == 1 && (self.logs.get(&CATALOG)).is_some_and(|it| !it.restores.is_empty())
+    }
+
+    /// Whether the members lack a majority without this many. If another cluster answers in their
+    /// place, the node that asks is the leftover.
+    #[must_use]
+    pub fn leaves_no_majority(&self, count: usize) -> bool {
+        2 * count >= self.nodes.len()
     }
 
     /// The logs of which this shard of this node keeps a replica.

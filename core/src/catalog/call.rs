@@ -112,6 +112,8 @@ pub enum Local {
     Compare { revision: u64, address: String },
     /// `()`, once the node's shards have applied this revision.
     AwaitRevision(u64),
+    /// `()`, once the node enforces the rights of this revision, stored or not. Release 0.1.3 refuses it.
+    AwaitAccess(u64),
     /// `()`, once the node has a catalog.
     EnableCatalog,
     /// [`Level`]: the highest for which the node's directory is marked, after marking it for this one.
@@ -138,6 +140,9 @@ pub struct Accepted {
     pub operation: Option<u64>,
     /// A revision that includes the change.
     pub revision: u64,
+    /// After a change of users or rights: the nodes that have not confirmed that they enforce it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unconfirmed: Vec<String>,
 }
 
 impl Accepted {
@@ -148,6 +153,7 @@ impl Accepted {
             plan,
             operation,
             revision,
+            unconfirmed: Vec::new(),
         }
     }
 }

@@ -24,6 +24,9 @@ pub enum Change {
     AlterLogs(Vec<String>, LogOptions),
     /// Deletes logs and their records.
     DeleteLogs(Vec<String>),
+    /// Starts a leader epoch in those of the logs that can continue only with an accepted loss.
+    #[doc(hidden)]
+    StartEpochs(Vec<String>),
     /// Makes joining nodes members, and moves a fair share of the replicas to them.
     AddMembers(Vec<String>),
     /// Moves the replicas of nodes to the others, and then removes the nodes.
@@ -112,6 +115,20 @@ pub enum Change {
 }
 
 impl Change {
+    /// Whether it changes users, rights or quotas.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_about_access(&self) -> bool {
+        matches!(
+            self,
+            Self::Grant { .. }
+                | Self::Revoke { .. }
+                | Self::SetPassword { .. }
+                | Self::Access(_)
+                | Self::DeleteUser(_)
+        )
+    }
+
     /// The part of it that needs feature level 3, and that a node of an earlier release would ignore.
     #[doc(hidden)]
     #[must_use]

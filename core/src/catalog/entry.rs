@@ -113,6 +113,10 @@ pub enum Edit {
     DeleteLogs {
         groups: Vec<GroupId>,
     },
+    /// Each log with the offset and the term from which it continues after a loss. From level 4 on.
+    StartEpochs {
+        cuts: Vec<(GroupId, u64, u64)>,
+    },
     AlterLogs {
         retention: Vec<(Retention, Vec<GroupId>)>,
         moves: Option<Moves>,
@@ -240,6 +244,17 @@ impl Action {
             Self::Request { action, .. } => action.new_level(),
             _ => None,
         }
+    }
+
+    /// Whether it only adds ACLs or sets quotas, which tools do thousands of times.
+    pub(super) fn only_grants(&self) -> bool {
+        let grants = |it| {
+            matches!(
+                it,
+                &AccessChange::AddAcl(_) | &AccessChange::SetQuota { .. }
+            )
+        };
+        matches!(self, Self::Edit { edit: Edit::Access(changes), .. } if changes.iter().all(grants))
     }
 
     /// Whether applying it twice is harmless.

@@ -1,4 +1,5 @@
-//! Gives each restore and recovery its own epoch, so that Kafka consumers notice the records that it has lost.
+//! Starts an epoch whenever offsets are used again, so that Kafka consumers notice: after a restore, a recovery
+//! or an accepted loss, and in a log that has the name of a deleted one.
 //!
 //! Epochs count the seconds since 2020. Two clusters that are restored from one backup know nothing of each
 //! other, and only the time tells them apart.
@@ -6,10 +7,23 @@
 use std::sync::Arc;
 
 use super::Catalog;
+use crate::frame::sum::crc32c;
 use crate::id::{GroupId, UnixSeconds};
-use crate::topology::{CATALOG, Log, RestorePoint};
+use crate::topology::{CATALOG, Level, Log, RestorePoint};
 
 const ORIGIN: u64 = 1_577_836_800;
+/// Each election raises a log's leader epoch. The clock outruns the elections, except for a burst of this many.
+const ELECTION_MARGIN: i32 = 16;
+/// The same for a log whose replicas may have lost their votes, and so have skipped epochs.
+const LOSS_MARGIN: i32 = 2048;
+/// Bounds the memory of deleted names. A name that shares a hash only gets an epoch that it does not need.
+const NAME_HASH_COUNT: u32 = 4096;
+
+/// The partitions of a topic share a hash.
+fn name_hash(name: &str) -> u16 {
+    let stem = name.trim_end_matches(|it: char| it.is_ascii_digit());
+    (crc32c(stem.as_bytes()) % NAME_HASH_COUNT) as u16
+}
 
 impl RestorePoint {
     /// The epoch of a restore or recovery at this time.
@@ -28,10 +42,45 @@ impl Catalog {
         Vec::from_iter(latest.map(|it| RestorePoint::new(it.epoch, 0)))
     }
 
+    /// Remembers the epochs of a log that is being deleted.
+    pub(super) fn retire_epochs(&mut self, group: GroupId, time: UnixSeconds) {
+        if self.topology.level >= Level::V4
+            && let Some(log) = self.topology.logs.get(&group)
+        {
+            let first = self.deleted_epochs.entry(name_hash(&log.name)).or_default();
+            *first = (log.unused_epoch().max(RestorePoint::epoch_at(time))).max(*first);
+        }
+    }
+
+    /// `restored` is the epoch for a new log that is filled from a backup.
+    pub(super) fn give_first_epoch(&self, log: &mut Log, restored: Option<i32>) {
+        let first = *self.deleted_epochs.get(&name_hash(&log.name)).unwrap_or(&0);
+        if let Some(epoch) = restored {
+            log.restores.push(RestorePoint::new(epoch.max(first), 0));
+        } else if first > log.record_epoch() {
+            (log.first_epoch, log.restores) = (first, Vec::new());
+        }
+    }
+
+    /// Applies [`Edit::StartEpochs`](super::Edit::StartEpochs).
+    pub(super) fn cut_logs(&mut self, cuts: Vec<(GroupId, u64, u64)>, time: UnixSeconds) {
+        let next = self.next_epoch(time);
+        for (group, offset, term) in cuts {
+            self.alter(group, |log| {
+                let epoch = next.max(log.unused_epoch());
+                log.restores.push(RestorePoint {
+                    epoch,
+                    offset,
+                    term,
+                });
+            });
+        }
+    }
+
     /// An epoch above all that this cluster has had.
     pub(super) fn next_epoch(&self, time: UnixSeconds) -> i32 {
         let logs = self.topology.logs.values();
-        let last = logs.filter_map(|it| Some(it.restores.last()?.epoch)).max();
+        let last = logs.map(|it| it.record_epoch()).max();
         RestorePoint::epoch_at(time).max(last.unwrap_or(0).saturating_add(1))
     }
 
@@ -41,9 +90,19 @@ impl Catalog {
         if !self.topology.awaits_epoch() {
             return;
         }
+        // The backup's epochs can be ahead of the clock. Two restores must differ even then.
+        let backup = self
+            .history
+            .front()
+            .filter(|_| self.topology.level >= Level::V4);
+        let age = backup.map_or(0, |it| time.0.saturating_sub(it.started_at));
         for log in self.topology.logs.values_mut() {
             if let Some(point) = Arc::make_mut(log).restores.last_mut() {
-                point.epoch = point.epoch.max(RestorePoint::epoch_at(time));
+                let now = RestorePoint::epoch_at(time);
+                point.epoch = match point.epoch < now {
+                    true => now,
+                    false => point.epoch.saturating_add(age.try_into().unwrap_or(0)),
+                };
             }
         }
         self.topology.revision += 1;
@@ -59,6 +118,16 @@ impl Catalog {
 }
 
 impl Log {
+    /// An epoch above its leader epochs, if those have run ahead of the clock.
+    fn unused_epoch(&self) -> i32 {
+        let has_lost = self.restores.last().is_some_and(|it| it.term > 0);
+        (self.record_epoch()).saturating_add(if has_lost {
+            LOSS_MARGIN
+        } else {
+            ELECTION_MARGIN
+        })
+    }
+
     /// The forced replica has reported where it continues.
     pub(super) fn end_force(&mut self) {
         if std::mem::take(&mut self.is_forced)

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::change::listed;
 use super::{Catalog, Check, Disk, Obstacle, Refusal};
 use crate::id::{GroupId, NodeId};
-use crate::topology::ReplicaSummary;
+use crate::topology::{ReplicaEnd, ReplicaSummary};
 
 /// What the planning node has observed. The default assumes that everything works.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +20,8 @@ pub struct Health {
     pub sizes: BTreeMap<GroupId, u64>,
     /// The node that leads each log.
     pub leaders: BTreeMap<GroupId, NodeId>,
+    /// The end of the most complete replica that knows no leader.
+    pub ends: BTreeMap<GroupId, ReplicaEnd>,
     /// Free space. A node without an entry is assumed to have enough.
     pub disks: BTreeMap<NodeId, Disk>,
     /// What running nodes report. It explains waits, and does not affect plans.
@@ -32,6 +34,10 @@ impl Health {
         for replica in replicas {
             let size = self.sizes.entry(replica.group).or_default();
             *size = replica.size.max(*size);
+            if let Some(end) = replica.end {
+                let newest = self.ends.entry(replica.group).or_insert(end);
+                *newest = end.max(*newest);
+            }
             if replica.is_leader {
                 self.leaders.insert(replica.group, node);
             }

@@ -62,8 +62,7 @@ pub use crate::limits::NODE_COUNT_MAX;
 use crate::limits::SHARD_COUNT_MAX;
 pub use crate::topology::era_of;
 use crate::topology::{
-    CATALOG, CATALOG_NAME, Compaction, Level, Log, Node, RestorePoint, Topology, is_default,
-    replication_factor,
+    CATALOG, CATALOG_NAME, Compaction, Level, Log, Node, Topology, is_default, replication_factor,
 };
 
 /// Operations kept for `member history`.
@@ -101,6 +100,9 @@ pub struct Catalog {
     policy: Arc<Policy>,
     #[serde(default, skip_serializing_if = "is_default")]
     decisions: Decisions,
+    /// The lowest first epoch of a new log, by the hash of a deleted log's name. From level 4 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    deleted_epochs: BTreeMap<u16, i32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,6 +150,7 @@ impl Catalog {
             results: VecDeque::new(),
             policy: Arc::default(),
             decisions: Decisions::default(),
+            deleted_epochs: BTreeMap::new(),
         }
     }
 
@@ -264,6 +267,7 @@ impl Catalog {
             return Err(Refusal::outdated());
         }
         self.date_restore(time);
+        self.choose_identity(id);
         let execute = |catalog: &mut Self, action| catalog.execute(id, time, by, action);
         if let Action::Request {
             seen,
@@ -295,6 +299,7 @@ impl Catalog {
         action: Action,
     ) -> Result<Outcome, Refusal> {
         let mut outcome = Outcome::Done;
+        let old_policy = (!action.only_grants()).then(|| Arc::clone(&self.policy));
         match action {
             Action::Found {
                 addresses, level, ..
@@ -358,7 +363,18 @@ impl Catalog {
             Action::Refuse(refusal) => return Err(refusal),
             Action::Request { .. } => return Err(Refusal::outdated()),
         }
+        self.choose_identity(id);
+        if self.topology.level >= Level::V4 && old_policy.is_some_and(|it| it != self.policy) {
+            self.topology.access_revision = self.topology.revision;
+        }
         Ok(outcome)
+    }
+
+    /// The identity is the random id of the entry that founds, upgrades or dates the cluster.
+    fn choose_identity(&mut self, id: u64) {
+        if self.topology.level >= Level::V4 && self.topology.identity == 0 {
+            self.topology.identity = id.max(1);
+        }
     }
 
     fn raise_level(&mut self, level: Level) {
@@ -388,8 +404,7 @@ impl Catalog {
                 let checked = self.check_new_logs(&nodes, &logs, compaction)?;
                 let epoch = storage.restoring.map(|_| self.next_epoch(time));
                 for (mut log, NewLog(.., places)) in checked.into_iter().zip(&logs) {
-                    log.restores
-                        .extend(epoch.map(|it| RestorePoint::new(it, 0)));
+                    self.give_first_epoch(&mut log, epoch);
                     log.has_spare = has_spare;
                     if is_assigned {
                         log.assigned = nodes.in_order(places).expect("they are checked");
@@ -414,10 +429,13 @@ impl Catalog {
             }
             Edit::DeleteLogs { groups } => {
                 for group in groups.into_iter().filter(|group| *group != CATALOG) {
+                    self.retire_epochs(group, time);
                     self.remove_log(group);
                 }
                 return Ok(Outcome::Done);
             }
+            Edit::StartEpochs { cuts } if cuts.is_empty() => return Ok(Outcome::Done),
+            Edit::StartEpochs { cuts } => self.cut_logs(cuts, time),
             Edit::AlterLogs {
                 retention,
                 moves,

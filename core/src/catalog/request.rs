@@ -185,6 +185,7 @@ fn change_subjects(change: &Change) -> Vec<Subject> {
         Change::CreateLogs(names, _)
         | Change::AlterLogs(names, _)
         | Change::DeleteLogs(names)
+        | Change::StartEpochs(names)
         | Change::CreateTopic(names, ..)
         | Change::CreateAssigned(names, ..)
         | Change::AlterTopic(names, ..) => {

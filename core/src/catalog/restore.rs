@@ -7,7 +7,7 @@ use super::Catalog;
 use super::recover::GROUP_GAP;
 use crate::id::{GroupId, ShardId, UnixSeconds};
 use crate::placement::Placement;
-use crate::topology::{CATALOG, Level, Log, RestorePoint, Topology, Voter};
+use crate::topology::{CATALOG, Level, Log, RestorePoint, Topology, Voter, are_foreign};
 
 impl Catalog {
     /// Has this catalog's logs, settings, users and revocations, on other nodes. No lease is held. The logs
@@ -31,7 +31,7 @@ impl Catalog {
         });
         new.enable();
         new.raise_level(Level::LATEST);
-        // The cluster id already distinguishes it from earlier clusters.
+        // The first entry gives it an identity.
         new.instance = 1;
         new.replace_dead_after_ms = self.replace_dead_after_ms;
         new.policy = Arc::clone(&self.policy);
@@ -64,6 +64,7 @@ impl Catalog {
                     kept: old.kept,
                     tiering: old.tiering,
                     restoring: old.restoring,
+                    first_epoch: old.first_epoch,
                     restores,
                     ..placed.clone()
                 };
@@ -76,7 +77,8 @@ impl Catalog {
     /// Whether the two are known to be of different clusters, which may have the same id.
     #[must_use]
     pub fn is_foreign(&self, other: &Self) -> bool {
-        self.instance != other.instance && self.instance.min(other.instance) > 0
+        are_foreign(self.instance, other.instance)
+            || are_foreign(self.topology.identity, other.topology.identity)
     }
 
     /// The highest token that a lease has had.

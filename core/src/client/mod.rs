@@ -161,6 +161,19 @@ impl Client {
         self.session.require_name(name);
     }
 
+    /// Takes the cluster's identity only from the node at the first address. Call it before the first step.
+    #[doc(hidden)]
+    pub fn trust_first_address(&mut self) {
+        self.session.identity.is_from_first = true;
+    }
+
+    /// The random identity of the cluster; 0 if none is known.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster_identity(&self) -> u64 {
+        self.session.identity.value
+    }
+
     /// Whether a node was rejected because its cluster has another name than the required one.
     #[doc(hidden)]
     #[must_use]
@@ -175,7 +188,7 @@ impl Client {
         self.session.conflict()
     }
 
-    /// Offers wire versions 2 and 3, and so connects to each log's own shard. The caller must pass
+    /// Offers wire versions 2 to 5, and so connects to each log's own shard. The caller must pass
     /// version 2 messages to [`step_v2`](Self::step_v2).
     #[doc(hidden)]
     pub fn enable_v2(&mut self) {
@@ -196,6 +209,9 @@ impl Client {
             v2::Message::Changed(changed) => self
                 .session
                 .want_revision(changed.revision, Some(connection)),
+            v2::Message::ClusterState(state) => {
+                self.session.on_identity(connection, state.identity)
+            }
             v2::Message::Addresses(addresses) => self.session.on_addresses(connection, addresses),
             _ => {}
         }
@@ -282,6 +298,12 @@ impl Client {
     pub fn step(&mut self, now: Nanos, input: Input<'_>, effects: &mut Effects) {
         assert!(now >= self.now, "time goes backwards");
         self.now = now;
+        if std::mem::take(&mut self.session.identity.needs_check) {
+            while let Some((foreign, fault)) = self.session.foreign_connection() {
+                self.close(now, foreign, fault, effects);
+            }
+            effects.push(Effect::Welcomed);
+        }
         self.on_input(now, input, effects);
         if self.stopped {
             return;

@@ -6,6 +6,7 @@
 
 mod choice;
 mod greeting;
+mod identity;
 mod metadata;
 
 use std::collections::BTreeMap;
@@ -71,6 +72,9 @@ struct Endpoint {
     revision: u64,
     /// The node there has this cluster's id, but another history.
     has_other_history: bool,
+    /// The cluster identity that the node has named on the current connection, or 0.
+    identity: u64,
+    has_had_identity: bool,
     /// Why the last connection ended or failed to open.
     fault: Option<LinkFault>,
     /// When the current series of failures began.
@@ -88,6 +92,8 @@ impl Endpoint {
             held: None,
             revision: 0,
             has_other_history: false,
+            identity: 0,
+            has_had_identity: false,
             fault: None,
             failing_since: None,
         }
@@ -133,6 +139,7 @@ pub(super) struct Session {
     settings: BTreeMap<NodeId, Settings>,
     freshness: metadata::Freshness,
     choice: choice::Choice,
+    pub(super) identity: identity::ClusterIdentity,
     /// The node for fetches that any replica may serve.
     pub(super) preferred: Option<NodeId>,
     next_connection: u64,
@@ -160,6 +167,7 @@ impl Session {
             settings: BTreeMap::new(),
             freshness: metadata::Freshness::default(),
             choice: choice::Choice::new(timeout),
+            identity: identity::ClusterIdentity::default(),
             preferred: None,
             next_connection: 1,
             jitter,
@@ -171,7 +179,7 @@ impl Session {
     }
 
     pub(super) fn enable_v2(&mut self) {
-        self.version_max = v2::VERSION_3;
+        self.version_max = v2::VERSION_5;
     }
 
     pub(super) fn settings(&self) -> &BTreeMap<NodeId, Settings> {
@@ -434,7 +442,7 @@ impl Session {
         endpoint.state = State::Closed {
             retry_at: now.after(backoff(now.since(since), &mut self.jitter)),
         };
-        (endpoint.settings, endpoint.held) = (None, None);
+        (endpoint.settings, endpoint.held, endpoint.identity) = (None, None, 0);
         endpoint.fault = Some(fault);
         true
     }
@@ -497,10 +505,15 @@ impl Session {
                 found: cluster.id,
             });
         }
+        self.check_identity(&self.endpoints[at])?;
         self.check_history(at, &cluster, revision)?;
         self.identify(at, node, &cluster)?;
         self.endpoints[at].revision = revision;
-        let is_newer = revision > self.revision();
+        self.adopt_identity(at);
+        // Until a node's own client knows the identity, a node with one may be left over from another cluster.
+        let is_trusted = self.cluster.is_none()
+            || [0, self.identity.value].contains(&self.endpoints[at].identity);
+        let is_newer = is_trusted && revision > self.revision();
         if let Some(settings) = settings {
             if self.cluster.is_none() || is_newer {
                 let shards = cluster
@@ -519,8 +532,8 @@ impl Session {
                 since: now,
             };
         }
-        let is_new =
-            is_newer || revision == self.revision() && self.cluster.as_ref() != Some(&cluster);
+        let is_new = is_newer
+            || is_trusted && revision == self.revision() && self.cluster.as_ref() != Some(&cluster);
         if is_new {
             self.freshness.revision = revision;
             self.learn(cluster);
@@ -605,6 +618,7 @@ impl Session {
         timers
             .chain(self.refresh_at())
             .chain(self.choice.deadline)
+            .chain(self.identity.needs_check.then_some(Nanos(0)))
             .min()
     }
 

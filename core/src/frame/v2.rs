@@ -20,7 +20,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 pub use self::control::{
-    CALL_REPLY_SIZE_MAX, CALL_SIZE_MAX, Call, CallReply, Changed, MetadataRequest,
+    CALL_REPLY_SIZE_MAX, CALL_SIZE_MAX, Call, CallReply, Changed, ClusterState, MetadataRequest,
 };
 pub use self::gossip::{Addresses, MemberStatus, Members, MembersRequest, NodeAddress};
 pub use self::report::{GroupMembers, MemberReport};
@@ -36,8 +36,8 @@ pub const VERSION: u8 = 2;
 pub(crate) const VERSION_3: u8 = 3;
 /// The same from a node that supports feature level 3.
 pub(crate) const VERSION_4: u8 = 4;
-/// The same from a node that supports feature level 4.
-pub(crate) const VERSION_5: u8 = 5;
+/// The same from a node that supports feature level 4, or from a client that reads [`ClusterState`].
+pub const VERSION_5: u8 = 5;
 
 /// Errors name a version 1 kind. A damaged version 2 frame is reported as a damaged handshake.
 pub(super) const REPORTED_KIND: Kind = Kind::Hello;
@@ -191,6 +191,7 @@ messages! {
     Members = 69, Gate::Any, FRAME_BODY_SIZE_MAX;
     Addresses = 70, Gate::Any, FRAME_BODY_SIZE_MAX;
     MemberReport = 80, Gate::Lane(Lane::Control), 1024;
+    ClusterState = 90, Gate::Hello | Gate::Lane(Lane::Control | Lane::Data | Lane::Bulk), size_of::<control::ArchivedClusterState>();
     Changed = 71, Gate::Any, size_of::<control::ArchivedChanged>();
     MetadataRequest = 72, Gate::Lane(Lane::Client), size_of::<control::ArchivedMetadataRequest>();
     Call = 73, Gate::Lane(Lane::Client), CALL_SIZE_MAX + control::IMPORT_EXTRA_SIZE + control::FIELDS_SIZE;
@@ -303,6 +304,13 @@ mod tests {
                  01 00000000000000 0000000000000000",
             ),
             (
+                Message::ClusterState(ClusterState {
+                    identity: 1,
+                    access_revision: 2,
+                }),
+                "0100000000000000 0200000000000000",
+            ),
+            (
                 Message::Changed(Changed { revision: 1 }),
                 "0100000000000000 0000000000000000",
             ),
@@ -388,6 +396,10 @@ mod tests {
                 .iter()
                 .map(|byte| format!("{byte:02x}"));
             assert_eq!(hex.collect::<String>(), expected.replace(' ', ""));
+            assert_eq!(
+                ClusterState::starts(&frame),
+                matches!(message, Message::ClusterState(_))
+            );
         }
     }
 

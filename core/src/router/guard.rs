@@ -1,8 +1,10 @@
 //! Decides whether a frame may reach the shard.
 //!
 //! The shard that owns a connection checks each request before the router sees it, so a forwarded
-//! request has been checked too. The control thread checks the contents of a `Call`.
+//! request has been checked too. The control thread checks the contents of a `Call`. A read can wait,
+//! so its reply is checked again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -43,6 +45,10 @@ pub struct Remote {
     reads_v2: bool,
     /// The user's [`Policy::serial`] at the first frame.
     serial: Option<u64>,
+    /// The rights under which it has asked for records.
+    reads: BTreeSet<(Right, GroupId)>,
+    /// The guard's `update_count` when they were last checked.
+    checked_at: u64,
     /// Why the last frame was denied, until it is taken for the audit trail.
     pub denial: Option<String>,
 }
@@ -56,6 +62,8 @@ impl Remote {
             claimed: NodeId(0),
             reads_v2: false,
             serial: None,
+            reads: BTreeSet::new(),
+            checked_at: 0,
             denial: None,
         }
     }
@@ -72,6 +80,7 @@ pub enum Verdict {
     Close(Bytes),
 }
 
+#[derive(Clone, Copy)]
 enum Rule {
     Always(Need<'static>),
     OnLog(Right, GroupId),
@@ -95,6 +104,7 @@ pub struct Guard {
     policy: Arc<Policy>,
     /// The other nodes deny this one, so its logs and grants are no longer updated.
     is_revoked: bool,
+    update_count: u64,
 }
 
 impl Guard {
@@ -106,12 +116,14 @@ impl Guard {
             topology: Arc::new(Topology::fixed(&[], &[], &Placement::SINGLE)),
             policy: Arc::default(),
             is_revoked: false,
+            update_count: 0,
         }
     }
 
     /// `topology` must be the shard's: a node that is unknown here is left for the shard to refuse.
     pub fn update(&mut self, topology: Arc<Topology>, policy: Arc<Policy>) {
         (self.topology, self.policy) = (topology, policy);
+        self.update_count += 1;
     }
 
     /// Takes the certificate with which this node calls the others. Call it after each update.
@@ -122,7 +134,7 @@ impl Guard {
 
     /// The topology of the last update.
     #[must_use]
-    pub fn topology(&self) -> &Topology {
+    pub fn topology(&self) -> &Arc<Topology> {
         &self.topology
     }
 
@@ -147,7 +159,13 @@ impl Guard {
             _ if is_handshake => self.check_handshake(remote, received),
             Credential::Accepted(node @ Principal::Node(_)) => self.admit(node),
             Credential::Accepted(user) => {
-                return self.check_request(user, remote.reads_v2, received, &mut remote.denial);
+                return self.check_request(
+                    user,
+                    remote.reads_v2,
+                    received,
+                    &mut remote.reads,
+                    &mut remote.denial,
+                );
             }
             Credential::Plaintext | Credential::NoCertificate => {
                 self.check_handshake(remote, received)
@@ -157,6 +175,42 @@ impl Guard {
             |it| self.close(remote.denial.insert(it)),
             |()| Verdict::Allow,
         )
+    }
+
+    /// Checks a reply with records. If a right has been revoked since the request, this returns the frame
+    /// with which to close the connection. The client then repeats its requests, and each is checked again.
+    #[inline]
+    pub fn check_reply(&self, remote: &mut Remote) -> Result<(), Bytes> {
+        let Credential::Accepted(principal) = &remote.credential else {
+            return Ok(());
+        };
+        if remote.checked_at == self.update_count {
+            return Ok(());
+        }
+        (remote.reads).retain(|(_, group)| !self.topology.is_deleted(*group));
+        let needs = remote
+            .reads
+            .iter()
+            .map(|(right, group)| match self.topology.logs.get(group) {
+                Some(log) => Need::On(
+                    *right,
+                    Resource::Log,
+                    main_name(&log.name).unwrap_or(&log.name),
+                ),
+                None => Need::Admin,
+            });
+        let is_replaced =
+            matches!(principal, Principal::User(it) if self.policy.serial(it) != remote.serial);
+        if is_replaced
+            || !needs
+                .chain([Need::Status])
+                .all(|it| self.policy.allows(principal, it))
+        {
+            let (reason, detail) = (RefusedReason::Stopping.code(), "a right was revoked".into());
+            return Err(self.frame(&Refused { detail, reason }));
+        }
+        remote.checked_at = self.update_count;
+        Ok(())
     }
 
     /// Not a denial, so that the client tries its other endpoints.
@@ -203,6 +257,7 @@ impl Guard {
         user: &Principal,
         reads_v2: bool,
         received: &Received<'_>,
+        reads: &mut BTreeSet<(Right, GroupId)>,
         denial: &mut Option<String>,
     ) -> Verdict {
         let (rule, message) = match received {
@@ -243,6 +298,11 @@ impl Guard {
             },
         };
         let Err(refusal) = self.policy.check(user, need) else {
+            if let (Rule::OnLog(right, group), Some(Message::Fetch(_) | Message::BlockRequest(_))) =
+                (rule, message)
+            {
+                reads.insert((right, group));
+            }
             return Verdict::Allow;
         };
         *denial = matches!(failure, Failure::Denied).then(|| refusal.reason.clone());
@@ -372,6 +432,7 @@ fn need_of_v2(message: &v2::Message) -> Need<'static> {
         | Message::Addresses(_)
         | Message::MemberReport(_)
         | Message::Changed(_)
+        | Message::ClusterState(_)
         | Message::CallReply(_)
         | Message::Terms(_)
         | Message::Probe(_) => Need::Node,

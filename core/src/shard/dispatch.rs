@@ -122,6 +122,7 @@ impl Shard {
             {
                 self.peers().send_metadata(connection, v2::VERSION)
             }
+            v2::Message::ClusterState(state) => self.peers().on_cluster_state(connection, *state),
             v2::Message::MemberReport(report) => {
                 if let Some(from) = self
                     .peer(connection)

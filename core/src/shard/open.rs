@@ -198,6 +198,7 @@ impl Shard {
             number: config.start,
         };
 
+        let cluster_identity = topology.identity;
         let identities = Identities::open(pins, start, journal.head());
         let marker = DurableMarker::open(now, record, identity.node_tag);
         let generation = journal.life();
@@ -212,7 +213,7 @@ impl Shard {
             lifecycle: Lifecycle::new(held.iter().copied()),
             cx: Context::new(now, config, Arc::clone(&topology), shape),
             replicas: ReplicasState::new(now, journal, Quiescence::new(now, generation)),
-            peers: PeersState::new(now, handshake, identities),
+            peers: PeersState::new(now, handshake, identities, cluster_identity),
             reader: ReaderState::new(shape.read_cache_size_min()),
             storage: StorageState::new(&shape, marker),
             requests: RequestsState::default(),

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use super::{Effects, Shard};
+use crate::frame::v2::ClusterState;
 use crate::id::Nanos;
-use crate::topology::{ReplicaSummary, Report, Topology};
+use crate::topology::{ReplicaEnd, ReplicaSummary, Report, Topology};
 
 impl Shard {
     /// Switches to a topology that the node has stored durably.
@@ -18,6 +19,19 @@ impl Shard {
             }
             shard.cx.deadline = now;
         });
+    }
+
+    /// What the shard knows from its topology, its peers and [`learn`](Self::learn).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster_state(&self) -> ClusterState {
+        self.peers.cluster_state()
+    }
+
+    /// Takes what another thread of the node knows. Unlike a topology, it need not be stored yet.
+    #[doc(hidden)]
+    pub fn learn(&mut self, now: Nanos, state: ClusterState, effects: &mut Effects) {
+        self.enter(now, effects, |shard| shard.peers().learn(state));
     }
 
     /// The reports since the last call.
@@ -41,6 +55,11 @@ impl Shard {
                 commit: group.raft().commit(),
                 is_leader: group.raft().is_leader(),
                 is_healthy: !group.is_stopped() && !group.raft().doubt().is_any(),
+                end: group.raft().leader().is_none().then(|| ReplicaEnd {
+                    term: group.tail().last_term(),
+                    index: group.tail().last_index(),
+                    offset: group.tail().next_offset().0,
+                }),
             })
             .collect()
     }

@@ -170,7 +170,9 @@ impl Shard {
     /// Submits sealed flushes, up to the limit of writes in flight.
     fn store_sealed(&mut self) {
         let now = self.cx.now;
-        while let Some(store) = self.replicas.journal.next_store() {
+        while self.peers.is_access_stored()
+            && let Some(store) = self.replicas.journal.next_store()
+        {
             self.replication.writes().submit(now, store.write);
             self.peers.liveness.on_work(now);
             self.replicas.note_write(now);

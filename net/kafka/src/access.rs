@@ -85,6 +85,12 @@ impl User {
         !is_replaced && test(&policy, &self.principal)
     }
 
+    /// Call it between reading records and checking the right to them. Clients retry after its error.
+    pub(crate) async fn await_revocations(&self) -> Result<(), Code> {
+        let is_current = self.security.await_revocations(&self.principal).await;
+        is_current.then_some(()).ok_or(Code::NotLeaderOrFollower)
+    }
+
     pub(crate) fn report_denial(&self, what: impl std::fmt::Display) {
         self.security.audit(audit::Kind::Denial, &self.actor, what);
     }

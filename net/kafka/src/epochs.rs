@@ -1,5 +1,5 @@
 //! Leader epochs (KIP-320). Readers see only committed records, so an election takes none away from them.
-//! A restore or a recovery does, and so only those change the epoch in batches and offsets.
+//! A restore, a recovery, an accepted loss or a deletion does, and so only those change the epoch in batches.
 //!
 //! A partition's leader epoch is that epoch plus its elections since. A consumer that finds a new one asks where
 //! the epoch of its last record ended, and goes back there.
@@ -26,7 +26,7 @@ use crate::wire::{Code, code, code_of, text};
 const FORGOTTEN_EPOCH_COUNT: u64 = 256;
 
 /// The epoch in batches and offsets.
-pub(crate) fn of_records(restores: &[RestorePoint]) -> i32 {
+fn of_records(restores: &[RestorePoint]) -> i32 {
     restores.last().map_or(0, |it| it.epoch)
 }
 
@@ -41,7 +41,16 @@ pub(crate) fn leader_epoch(topology: &Topology, log: &Log, term: u64) -> Option<
     };
     let is_open = topology.awaits_epoch() || log.is_forced && !log.restores.is_empty();
     let elections = elections.try_into().unwrap_or(i32::MAX);
-    (!is_open).then(|| of_records(&log.restores).saturating_add(elections))
+    (!is_open).then(|| log.record_epoch().saturating_add(elections))
+}
+
+/// Where the log has been cut. To a reader of a deleted log with its name, it was cut at 0.
+fn cuts(log: &Log) -> Vec<RestorePoint> {
+    let first = (log.first_epoch > 0).then(|| RestorePoint::new(log.first_epoch, 0));
+    first
+        .into_iter()
+        .chain(log.restores.iter().copied())
+        .collect()
 }
 
 /// The latest epoch up to `epoch`, and the offset from which its readers may know other records. `None` if
@@ -66,6 +75,12 @@ impl Broker {
         logs.map(|it| of_records(&it.restores)).max().unwrap_or(0)
     }
 
+    /// The epoch in a log's batches.
+    pub(crate) fn record_epoch(&self, log: &str) -> i32 {
+        let (topology, group) = (self.topology(), self.client.log_id(log));
+        (group.and_then(|it| topology.logs.get(&it))).map_or(0, |it| it.record_epoch())
+    }
+
     pub(crate) fn restores(&self, log: &str) -> Vec<RestorePoint> {
         let (topology, group) = (self.topology(), self.client.log_id(log));
         let log = group.and_then(|it| topology.logs.get(&it));
@@ -84,7 +99,7 @@ impl Broker {
     ) -> Result<Option<(i32, u64)>, Code> {
         if log.restoring.is_some() {
             return Err(Code::NotLeaderOrFollower);
-        } else if log.restores.is_empty() || known < 0 && epoch < 0 {
+        } else if log.record_epoch() == 0 || known < 0 && epoch < 0 {
             return Ok(None);
         }
         let in_term = |term| leader_epoch(&self.topology(), log, term);
@@ -95,7 +110,7 @@ impl Broker {
         match current.ok_or(Code::NotLeaderOrFollower)? {
             current if known > current => Err(Code::UnknownLeaderEpoch),
             current if (0..current).contains(&known) => Err(Code::FencedLeaderEpoch),
-            current => Ok(end_of(&log.restores, current, epoch)),
+            current => Ok(end_of(&cuts(log), current, epoch)),
         }
     }
 

@@ -17,6 +17,7 @@ use ringwood_net::client::{Ends, FetchError, Page};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
+use crate::Broker;
 use crate::access::{Operation, User};
 use crate::memory::Charge;
 use crate::names::log_name;
@@ -27,7 +28,6 @@ use crate::tails::{Offsets, Source};
 use crate::wire::request::{Fetch, Position};
 use crate::wire::slices::Slices;
 use crate::wire::{Code, batch, code_of, text};
-use crate::{Broker, epochs};
 
 /// A response takes at most this part of the memory that is left for records. Responses therefore
 /// shrink as slow consumers use it up.
@@ -140,6 +140,7 @@ impl Fetcher {
             .fill(first.unwrap_or(0), request.size_min, deadline)
             .await;
         self.resume_at = response.left_out;
+        let current = user.await_revocations().await;
 
         let (mut partitions, mut records) = (response.partitions.into_iter(), Vec::new());
         let mut leaders = BTreeSet::new();
@@ -151,7 +152,7 @@ impl Fetcher {
                 // The grant may have been revoked during the wait.
                 let denied = name
                     .ok()
-                    .and_then(|name| user.check_topic(Operation::Read, &name).err());
+                    .and_then(|name| user.check_topic(Operation::Read, &name).and(current).err());
                 let partitions = wanted.iter().zip(&mut partitions).map(|((index, _), it)| {
                     let mut it = denied.map_or(it, Entry::failed);
                     leaders.extend(it.leader.map(|(node, _)| node));
@@ -284,7 +285,7 @@ impl Response<'_> {
         if let Some(log) = &log {
             let (epochs, asked_at) = ((known, position.fetched_epoch), self.asked_at.into_std());
             cut = broker.check_epochs(log, epochs, asked_at).await;
-            it.format.leader_epoch = epochs::of_records(&log.restores);
+            it.format.leader_epoch = log.record_epoch();
         }
         if self.request.follows_leaders && known >= 0 {
             it.leader = broker.other_leader(&it.log).filter(|it| it.1 > known);

@@ -23,7 +23,7 @@ use crate::partition::Partition;
 use crate::settings;
 use crate::wire::request::ByPartition;
 use crate::wire::{Code, code, code_of, text};
-use crate::{Broker, epochs, lock};
+use crate::{Broker, lock};
 
 /// The special times of ListOffsets.
 pub(crate) const LATEST: i64 = -1;
@@ -72,8 +72,7 @@ impl Broker {
                 if let Ok(Some((offset, time))) = found {
                     (it.offset, it.timestamp) = (offset.cast_signed(), time.unwrap_or(-1));
                     if has_epochs {
-                        it.leader_epoch =
-                            epochs::of_records(&self.restores(&log_name(&name, index)));
+                        it.leader_epoch = self.record_epoch(&log_name(&name, index));
                     }
                 }
                 it.with_partition_index(index)

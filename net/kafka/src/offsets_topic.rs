@@ -216,6 +216,7 @@ impl Broker {
                 page => break page.unwrap_or(Err(FetchError::TimedOut)).map_err(code_of)?,
             }
         };
+        user.await_revocations().await?;
         let end = page.bounds.end * STRIDE;
         let (records, _) = page.decode::<StoredMessage>().map_err(code_of)?;
         let may_read = |group: &str, topic: Option<&str>| {

@@ -276,8 +276,16 @@ impl Producer {
                 let result = match &target {
                     Ok((rules, name)) => {
                         let (log, window) = (log_name(name, index), &mut submitted.window);
-                        self.submit_batch(broker, to, &log, rules, records.clone(), window)
-                            .await
+                        let may_write = || user.check_topic(Operation::Write, name);
+                        self.submit_batch(
+                            broker,
+                            to,
+                            (&log, rules),
+                            may_write,
+                            records.clone(),
+                            window,
+                        )
+                        .await
                     }
                     Err(code) => Err((*code).into()),
                 };
@@ -304,8 +312,8 @@ impl Producer {
         &mut self,
         broker: &Broker,
         to: Destination,
-        log: &str,
-        rules: &Rules,
+        (log, rules): (&str, &Rules),
+        may_write: impl Fn() -> Result<(), Code>,
         records: Bytes,
         window: &mut Vec<OwnedSemaphorePermit>,
     ) -> Result<InFlight, Error> {
@@ -341,6 +349,8 @@ impl Producer {
                 None => None,
             };
             pool.admit(&owner).await;
+            // The grant may have been revoked during the wait.
+            may_write()?;
             Ok(position)
         });
         let admitted = match broker.unless_leaderless(log, admit).await {

@@ -14,6 +14,7 @@ use super::queue::Shared;
 use super::{Client, ConnectError, nanos};
 use crate::clock;
 use crate::security::Tls;
+use crate::security::freshness::Freshness;
 
 /// Low bits of the epoch, which the client increments itself. The caller's `life` fills the high
 /// bits, so a higher `life` always fences a lower one.
@@ -35,6 +36,8 @@ pub struct ClientBuilder {
     spins: bool,
     preferred: Option<NodeId>,
     tls: Option<Tls>,
+    /// Set for a node's own client.
+    pub(super) node: Option<Arc<Freshness>>,
 }
 
 impl Default for ClientBuilder {
@@ -52,6 +55,7 @@ impl Default for ClientBuilder {
             spins: true,
             preferred: None,
             tls: None,
+            node: None,
         }
     }
 }
@@ -231,7 +235,7 @@ impl ClientBuilder {
         let shared = Arc::new(shared);
         let (ready, reached) = oneshot::channel();
         let client = Client::new(Arc::clone(&shared));
-        tokio::spawn(Driver::new(core, shared, ready, self.spins));
+        tokio::spawn(Driver::new(core, shared, ready, self.spins, self.node));
         match tokio::time::timeout(self.request_timeout, reached).await {
             Ok(Ok(result)) => result.map(|()| client),
             // The driver ended with its runtime, or the request timeout expired.

@@ -12,13 +12,14 @@ use ringwood_core::catalog::caller::{Caller, Failure, Fault, Next};
 use ringwood_core::catalog::{Change, Check, Refusal};
 use ringwood_core::id::{ClusterId, NodeId};
 use ringwood_core::lease::Command;
+use ringwood_core::topology::are_foreign;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use thiserror::Error;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::channel::Channel;
+use super::channel::{Channel, ForeignNode};
 use super::nanos;
 use super::reply::{AnyReply, Decoder, Reply};
 use crate::clock;
@@ -63,7 +64,8 @@ type Slot = Arc<tokio::sync::Mutex<Option<Channel>>>;
 
 #[derive(Debug, Default)]
 struct Nodes {
-    cluster: ClusterId,
+    /// The id, and the identity or 0.
+    cluster: (ClusterId, u64),
     /// The one that answered last comes first.
     addresses: Arc<[String]>,
     /// Long polls have their own connection, so that they cannot delay a lease renewal.
@@ -90,7 +92,7 @@ impl Calls {
         }
     }
 
-    pub(super) fn set_nodes(&self, cluster: ClusterId, mut addresses: Vec<String>) {
+    pub(super) fn set_nodes(&self, cluster: (ClusterId, u64), mut addresses: Vec<String>) {
         let mut seen = BTreeSet::new();
         addresses.retain(|address| seen.insert(address.clone()));
         let mut nodes = lock(&self.nodes);
@@ -288,19 +290,22 @@ impl Calls {
     }
 
     async fn channel(&self, address: &str, is_long_poll: bool) -> io::Result<Channel> {
-        let (cluster, slot) = {
+        let ((cluster, identity), slot) = {
             let mut nodes = lock(&self.nodes);
             let slot = nodes.channels.entry((address.to_owned(), is_long_poll));
             let slot = Arc::clone(slot.or_default());
             (nodes.cluster, slot)
         };
         let mut slot = slot.lock().await;
-        match slot.as_ref().filter(|channel| channel.is_open()) {
-            Some(channel) => Ok(channel.clone()),
-            None => Ok(slot
-                .insert(Channel::open(address, cluster, self.tls.clone()).await?)
-                .clone()),
+        let is_usable = |it: &&Channel| it.is_open() && !are_foreign(identity, it.identity);
+        if let Some(channel) = slot.as_ref().filter(is_usable) {
+            return Ok(channel.clone());
         }
+        let channel = Channel::open(address, cluster, self.tls.clone()).await?;
+        if ![0, channel.identity].contains(&identity) {
+            return Err(io::Error::other(ForeignNode));
+        }
+        Ok(slot.insert(channel).clone())
     }
 
     fn prefer(&self, address: &str) {

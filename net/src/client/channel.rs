@@ -25,11 +25,19 @@ const REPLY_SIZE_MAX: usize = 256 << 20;
 
 type Outgoing = (Vec<u8>, oneshot::Sender<Vec<u8>>);
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the node belongs to another cluster with the same names, or does not know its cluster yet"
+)]
+pub(crate) struct ForeignNode;
+
 /// A handle to the connection, which closes with its last clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Channel {
     /// The node that answered.
     pub(crate) node: NodeId,
+    /// The identity of its cluster, or 0 if it has named none.
+    pub(crate) identity: u64,
     requests: mpsc::UnboundedSender<Outgoing>,
 }
 
@@ -40,7 +48,8 @@ impl Channel {
         cluster: ClusterId,
         tls: Option<Tls>,
     ) -> io::Result<Self> {
-        let mut connection = Connection::dial(address, cluster, tls, Duration::MAX).await?;
+        let mut connection =
+            Connection::dial(address, cluster, tls, v2::VERSION_5, Duration::MAX).await?;
         let node = connection.receive(|message, _| match message {
             Message::Welcome(welcome) => Some(NodeId(welcome.node.to_native())),
             _ => None,
@@ -50,8 +59,13 @@ impl Channel {
             return Err(io::ErrorKind::Unsupported.into());
         }
         let (requests, received) = mpsc::unbounded_channel();
+        let identity = connection.identity;
         tokio::spawn(connection.run(received));
-        Ok(Self { node, requests })
+        Ok(Self {
+            node,
+            identity,
+            requests,
+        })
     }
 
     pub(super) fn is_open(&self) -> bool {

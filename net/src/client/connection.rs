@@ -32,6 +32,8 @@ pub struct Connection {
     pub(super) tag: ClusterTag,
     /// The node has sent a message of wire version 2. One of release 0.1.0 never does.
     pub(super) is_v2: bool,
+    /// The cluster identity that the node has named, or 0.
+    pub(super) identity: u64,
     timeout: Duration,
 }
 
@@ -72,7 +74,7 @@ impl Connection {
         tls: Option<Tls>,
         timeout: Duration,
     ) -> Result<(Self, Welcome), ConnectionError> {
-        let mut connection = Self::dial(address, cluster, tls, timeout).await?;
+        let mut connection = Self::dial(address, cluster, tls, v2::VERSION, timeout).await?;
         let welcome = connection.receive(|message, _| match message {
             Message::Welcome(body) => Some(Welcome::owned(body)),
             _ => None,
@@ -86,6 +88,7 @@ impl Connection {
         address: &str,
         cluster: ClusterId,
         tls: Option<Tls>,
+        version_max: u8,
         timeout: Duration,
     ) -> Result<Self, ConnectionError> {
         let tag = ClusterTag::of(cluster);
@@ -93,7 +96,7 @@ impl Connection {
             cluster: cluster.0.to_le_bytes(),
             lane: Lane::Client.code(),
             version_min: VERSION,
-            version_max: v2::VERSION,
+            version_max,
             ..Hello::default()
         };
         let policy = TagPolicy::Exact(tag);
@@ -112,6 +115,7 @@ impl Connection {
             buffer: BytesMut::new(),
             tag,
             is_v2: false,
+            identity: 0,
             timeout,
         })
     }
@@ -163,7 +167,10 @@ impl Connection {
                     let message = frame.message()?;
                     return take(message, &frame).ok_or_else(|| unexpected(message));
                 }
-                Some(Received::V2(_)) => {
+                Some(Received::V2(message)) => {
+                    if let v2::Message::ClusterState(state) = message {
+                        self.identity = state.identity;
+                    }
                     self.is_v2 = true;
                     continue;
                 }

@@ -19,7 +19,7 @@ use ringwood_core::client::{
 };
 use ringwood_core::frame::Kind;
 use ringwood_core::frame::refusal::Refusal;
-use ringwood_core::frame::v2::Received;
+use ringwood_core::frame::v2::{Message, Received};
 use ringwood_core::id::{ConnectionId, Nanos, Offset};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -29,6 +29,7 @@ use super::link::{Link, Read};
 use super::pending::SharedOutcome;
 use super::queue::{Command, LogQueue, Shared};
 use crate::clock;
+use crate::security::freshness::Freshness;
 
 /// Passes before other tasks of the runtime get a turn.
 const PASS_COUNT: usize = 16;
@@ -83,6 +84,8 @@ pub(super) struct Driver {
     /// Whether the task may poll for a polled shard's replies, and when it last submitted a batch.
     spins: bool,
     submitted_at: Nanos,
+    /// The node whose own client this is.
+    node: Option<Arc<Freshness>>,
     sleep: Pin<Box<Sleep>>,
     /// The deadline that `sleep` is set to.
     asleep_until: Option<Nanos>,
@@ -99,7 +102,11 @@ impl Driver {
         shared: Arc<Shared>,
         ready: oneshot::Sender<Result<(), ConnectError>>,
         spins: bool,
+        node: Option<Arc<Freshness>>,
     ) -> Self {
+        if node.is_some() {
+            core.trust_first_address();
+        }
         core.enable_v2();
         Self {
             core,
@@ -113,6 +120,7 @@ impl Driver {
             has_settled: false,
             has_yielded: false,
             spins,
+            node,
             submitted_at: Nanos(0),
             sleep: Box::pin(sleep_until(Instant::now())),
             asleep_until: None,
@@ -271,7 +279,8 @@ impl Driver {
                     None
                 }
                 Read::Bytes => {
-                    let refusal = take_frames(connection, link, core, effects).err();
+                    let refusal =
+                        take_frames(connection, link, core, self.node.as_deref(), effects).err();
                     refusal.map(LinkFault::Garbled)
                 }
                 Read::Ended(fault) => Some(fault),
@@ -386,9 +395,10 @@ impl Driver {
     fn on_welcomed(&mut self) {
         if let Some(cluster) = self.core.cluster() {
             self.shared.on_cluster(cluster);
-            self.shared
-                .calls
-                .set_nodes(cluster.id, self.core.addresses());
+            self.shared.calls.set_nodes(
+                (cluster.id, self.core.cluster_identity()),
+                self.core.addresses(),
+            );
             self.shared.revision.send_replace(self.core.revision());
             if let Some(ready) = self.ready.take() {
                 let _ = ready.send(Ok(()));
@@ -521,11 +531,18 @@ fn take_frames(
     connection: ConnectionId,
     link: &mut Link,
     core: &mut Core,
+    node: Option<&Freshness>,
     effects: &mut Effects,
 ) -> Result<(), Refusal> {
     let now = clock::now();
     loop {
         while let Some(received) = link.assembler.next_any()? {
+            // The node may pass these records on to a user.
+            if let (Some(node), Received::V1(frame)) = (node, &received)
+                && frame.payload().size() > 0
+            {
+                node.on_announced(link.access_revision);
+            }
             match received {
                 // A shard sends a frame's head as one slice, and then the blocks.
                 Received::V1(frame)
@@ -540,6 +557,9 @@ fn take_frames(
                     core.step(now, Input::Received { connection, frame }, effects)
                 }
                 Received::V2(message) => {
+                    if let Message::ClusterState(state) = &message {
+                        link.access_revision = state.access_revision;
+                    }
                     link.packer.get_or_insert_default();
                     core.step_v2(connection, message);
                 }

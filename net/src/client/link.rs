@@ -59,6 +59,8 @@ pub(super) struct Link {
     unencrypted: VecDeque<Bytes>,
     /// The appends since the last write, once the node is known to read batch frames.
     pub(super) packer: Option<Packer>,
+    /// What the node has last announced.
+    pub(super) access_revision: u64,
 }
 
 /// The result of polling a connection for input.
@@ -90,6 +92,7 @@ impl Link {
             tls: None,
             unencrypted: VecDeque::new(),
             packer: None,
+            access_revision: 0,
         }
     }
 

@@ -16,9 +16,10 @@ pub(crate) fn own_address(mut listening: SocketAddr) -> String {
 }
 
 pub(crate) fn own_client(listening: SocketAddr, security: &Security) -> ClientBuilder {
-    let builder = Client::builder()
+    let mut builder = Client::builder()
         .endpoints([own_address(listening)])
         .spins(false);
+    builder.node = Some(security.freshness().clone());
     security
         .dialling()
         .cloned()

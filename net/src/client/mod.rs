@@ -82,6 +82,8 @@ use queue::{Command, Shared};
 
 /// How long `status` waits for a node.
 const STATUS_TIMEOUT: Nanos = Nanos::from_millis(1_000);
+/// How long an accepted loss waits for the catalog, which the same fault may have stopped.
+const EPOCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A handle to a cluster connection, cheap to clone. After the last clone is dropped, the
 /// background task finishes the queued appends and exits.
@@ -221,9 +223,21 @@ impl Client {
     /// A leader is elected only after all nodes have compared their logs. A restarted node forgets
     /// the request, so repeat it until [`status`](Self::status) shows a leader.
     ///
+    /// If the catalog is available, the log first gets a new leader epoch, by which Kafka consumers notice the loss.
+    ///
     /// # Errors
     /// [`FetchError::UnknownLog`]; no request is sent.
     pub async fn accept_loss(&self, log: &str) -> Result<Vec<NodeReport>, FetchError> {
+        if self.group(log).is_some() {
+            let change = admin::Change::StartEpochs(vec![log.into()]);
+            let _ = tokio::time::timeout(EPOCH_TIMEOUT, self.apply(&change)).await;
+        }
+        self.confirm_loss(log).await
+    }
+
+    /// Like [`accept_loss`](Self::accept_loss), for a caller that has started the epoch.
+    #[doc(hidden)]
+    pub async fn confirm_loss(&self, log: &str) -> Result<Vec<NodeReport>, FetchError> {
         let catalog = (log == CATALOG_NAME).then_some(CATALOG);
         let group = catalog.or(self.group(log)).ok_or(FetchError::UnknownLog)?;
         if let Some(kept) = self.group(&kept_name(log)) {

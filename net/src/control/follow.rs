@@ -11,6 +11,7 @@ use ringwood_core::id::NodeId;
 use ringwood_core::topology::CATALOG_NAME;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::survey::is_foreign;
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::client::channel::Channel;
 use crate::client::{FetchError, Record};
@@ -152,6 +153,9 @@ impl Control {
                 .collect();
             cursor = NodeId(nodes.last().map_or(0, |last| last.0.wrapping_add(1)));
             let answers = self.ask_all::<Option<u64>>(nodes, self.comparison()).await;
+            if answers.values().any(is_foreign) && !self.is_following.get() {
+                self.stop_if_leftover().await;
+            }
             // With TLS, a node that was down during its removal cannot read of it in the catalog.
             let mut errors = answers.values().filter_map(|it| it.as_ref().err());
             if topology.nodes.contains_key(&self.me())
@@ -177,6 +181,28 @@ impl Control {
         }
     }
 
+    /// Stops the node if another cluster has taken the place of its own. It leaves no marker, because wrong
+    /// addresses look the same.
+    async fn stop_if_leftover(&self) {
+        let mut answers = self
+            .ask_all::<Option<u64>>(self.all_nodes(), self.comparison())
+            .await;
+        answers.retain(|_, answer| is_foreign(answer));
+        let topology = self.published();
+        if topology.leaves_no_majority(answers.len()) {
+            let mut names = Vec::from_iter(answers.keys().map(|it| topology.name_of(*it)));
+            names.sort_unstable();
+            let _ = self.shared.exclusion.set(format!(
+                "another cluster with the same names answers in place of {}, so this node is left over from an \
+                 earlier cluster or restore; its data is left as it is. To use the machine again, run \
+                 'ringwood init --join' on an empty directory. If this node has the data that you need, stop the \
+                 others and see 'ringwood recover --help'",
+                names.join(", ")
+            ));
+            self.setup.shards.fail(NodeFailure::Vanished);
+        }
+    }
+
     pub(super) fn comparison(&self) -> Local {
         let address = self
             .published()
@@ -198,12 +224,23 @@ impl Control {
         {
             return;
         }
+        self.pull(address).await;
+    }
+
+    /// Takes the catalog of the node at this address, if that is newer.
+    pub(super) async fn pull(&self, address: &str) {
         let Ok(_pulling) = self.pulling.try_lock() else {
             return;
         };
         let fetch = async {
             let tls = self.setup.security.dialling().cloned();
             let channel = Channel::open(address, self.setup.identity.cluster, tls).await?;
+            // A node without a quorum may be left over from an earlier restore of the same backup.
+            if self.catalog().topology().awaits_epoch()
+                && let Err(error) = channel.call::<u64>(&Request::Revision).await?
+            {
+                return Ok(Err(error));
+            }
             channel
                 .call::<Catalog>(&Request::Local(Local::Snapshot))
                 .await

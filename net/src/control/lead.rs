@@ -11,6 +11,7 @@ use ringwood_core::lease::{Command, Expiries};
 use ringwood_core::topology::{CATALOG_NAME, Level};
 use tokio::time::{Instant, sleep};
 
+use super::writes::Author;
 use super::{Control, LAST_BACKUP_LEASE, RETRY_PAUSE, TIMEOUT};
 use crate::clock;
 use crate::security::{Principal, Tls};
@@ -66,6 +67,18 @@ impl Control {
             let action = self.catalog().found_at(level, &self.published());
             if !is_ready || self.propose(clock::random_u64(), action).await.is_err() {
                 sleep(4 * RETRY_PAUSE).await;
+            }
+        }
+        // Any entry gives a restored cluster its epoch and its identity.
+        while self.catalog().topology().awaits_epoch() {
+            let (node, applied, settled) = (self.me(), 0, Vec::new());
+            let action = Action::Progress {
+                node,
+                applied,
+                settled,
+            };
+            if self.propose(clock::random_u64(), action).await.is_err() {
+                sleep(RETRY_PAUSE).await;
             }
         }
     }
@@ -134,13 +147,18 @@ impl Control {
                 .security
                 .dialling()
                 .map_or(Principal::Anonymous, Tls::principal);
+            let author = Author {
+                name: me.author(),
+                actor: None,
+                authorise: &|| Ok(()),
+            };
             let stamp = self.catalog().stamp(clock::now());
             let guard = Guard {
                 seen: stamp.seen,
                 deadline: stamp.now.after(REPLACE_TIMEOUT),
             };
             match self
-                .change(&me, None, clock::random_u64(), guard, &change, None)
+                .change(&author, clock::random_u64(), guard, &change, None)
                 .await
             {
                 Ok(accepted) => self

@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `follow` | applies the log, and compares with other nodes when there is no leader |
 //! | `publish` | stores each new topology, passes it to the shards, and reports their progress |
+//! | `access` | passes users and rights to the ports, and fetches revocations that peers announce |
 //! | `propose` | commits an entry and waits for its result |
 //! | `writes` | executes clients' changes, lease commands and upgrades |
 //! | `lead` | what only the catalog's leader does: snapshots, lease expiry, replacing dead nodes |
@@ -14,6 +15,7 @@
 //! | `clean` | starts the thread that compacts logs |
 //! | `requests`, `survey`, `disks` | answers clients, and asks other nodes how they are |
 
+mod access;
 mod archive;
 mod clean;
 mod disks;
@@ -313,6 +315,7 @@ impl Control {
             tokio::join!(
                 self.follow(),
                 self.compare(),
+                self.fetch_revocations(),
                 self.report(),
                 self.announce(),
                 self.lead(),
@@ -320,7 +323,7 @@ impl Control {
                 self.clean()
             );
         };
-        tokio::join!(self.publish(), use_log);
+        tokio::join!(self.admit_users(), self.publish(), use_log);
     }
 
     fn me(&self) -> NodeId {
@@ -349,6 +352,7 @@ impl Control {
     }
 
     fn notify(&self) {
+        self.publish_access();
         self.stamps
             .borrow_mut()
             .record(self.catalog().stamp(clock::now()));

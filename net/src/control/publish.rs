@@ -2,13 +2,12 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ringwood_core::catalog::Action;
 use ringwood_core::id::ShardId;
 use ringwood_core::shard::observe::INFO_LABEL;
 use ringwood_core::topology::{CATALOG, Topology};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::clock;
@@ -17,31 +16,10 @@ use crate::shards::Shards;
 
 /// Reports in one entry, which must fit in a record.
 const SETTLED_COUNT_MAX: usize = 4096;
-/// How long users wait for a starting node to reach the catalog. It then serves them from its stored copy.
-const POLICY_WAIT: Duration = Duration::from_secs(10);
 
 impl Control {
-    pub(super) async fn publish(&self) {
-        tokio::join!(self.admit_users(), self.publish_topologies());
-    }
-
-    /// Lets users in once the shards have the changes that this node has missed.
-    async fn admit_users(&self) {
-        let stored = self.revision();
-        let caught_up = async {
-            while self.catch_up().await.is_err() {
-                sleep(RETRY_PAUSE).await;
-            }
-            let revision = self.revision();
-            self.until(|| revision == stored || self.applied_revision() >= revision)
-                .await;
-        };
-        let _ = timeout(POLICY_WAIT, caught_up).await;
-        self.setup.security.set_policy_ready();
-    }
-
     /// Stores each new topology, and then gives it to the shards.
-    async fn publish_topologies(&self) {
+    pub(super) async fn publish(&self) {
         let key = |topology: &Topology| (topology.revision, topology.logs.contains_key(&CATALOG));
         let mut was_member = true;
         loop {
@@ -54,8 +32,6 @@ impl Control {
             self.until(|| key(self.catalog().topology()) != key(&self.published()))
                 .await;
             let catalog = self.catalog().clone();
-            // Shards take the grants together with the topology.
-            self.setup.security.set_policy(Arc::clone(catalog.policy()));
             self.shared.racks.send_replace(catalog.racks());
             let topology = Arc::new(self.setup.addresses.apply(&catalog));
             let is_first = !self.published().logs.contains_key(&CATALOG);
@@ -76,11 +52,6 @@ impl Control {
                     self.notify();
                 }
                 Err(error) => {
-                    // A revocation must not wait for the disk, so the shards take it with the old topology.
-                    let old = self.published();
-                    let _ = self
-                        .on_disk(|_, shards| Ok(shards.set_topology(old).is_ok()))
-                        .await;
                     let text = format!("cannot apply the latest change to the cluster: {error}");
                     if self.publish_error.replace(Some(text.clone())).as_ref() != Some(&text) {
                         self.setup.notices.report(text);

@@ -10,6 +10,7 @@ use ringwood_core::catalog::access::{Need, Principal, Resource, Right, UserReply
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Operation, OperationState, Overview, Refusal};
 use ringwood_core::frame::v2::{CALL_REPLY_SIZE_MAX, Call, CallReply, Message};
+use ringwood_core::id::NodeId;
 use ringwood_core::lease::{LeaseInfo, Until};
 use ringwood_core::topology::{CATALOG, Level};
 use serde::Serialize;
@@ -18,9 +19,9 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::survey::PARALLEL_COUNT_MAX;
+use super::writes::Author;
 use super::{Control, TIMEOUT};
 use crate::event_loop::{Caller, Command};
-use crate::gossip::MemberState;
 use crate::security::audit::{Actor, Kind};
 use crate::threading::lock;
 use crate::{archive, clock};
@@ -112,6 +113,8 @@ impl Control {
         // The overview explains a missing quorum.
         if matches!(sender, Principal::User(_)) && request != Request::Overview {
             self.within(self.setup.security.await_policy()).await?;
+            let freshness = self.setup.security.freshness();
+            self.within(freshness.until(|it| !it.is_behind())).await?;
         }
         let result = self.execute(&actor, sender, request, data).await;
         if let Err(CallError::Refused(refusal)) = &result
@@ -128,15 +131,26 @@ impl Control {
         self: &Rc<Self>,
         actor: &Actor,
         sender: Principal,
-        request: Request,
+        mut request: Request,
         data: Bytes,
     ) -> Result<Vec<u8>, CallError> {
         let policy = Arc::clone(self.catalog().policy());
-        let principal = policy.authorise(sender, &request)?;
-        Ok(match request {
+        let principal = policy.authorise(sender.clone(), &request)?;
+        // A request can wait, and this node may learn of a revocation meanwhile.
+        let again = (sender != Principal::Anonymous).then(|| request.clone());
+        let authorise = || match &again {
+            Some(it) => self
+                .catalog()
+                .policy()
+                .authorise(sender.clone(), it)
+                .map(drop),
+            None => Ok(()),
+        };
+        let is_write = request.as_write().is_some();
+        let answer = match request {
             Request::Overview => {
                 let mut overview = self.overview().await;
-                policy.redact(&principal, &mut overview);
+                self.catalog().policy().redact(&principal, &mut overview);
                 encode(&overview)
             }
             Request::Sizes => {
@@ -182,10 +196,17 @@ impl Control {
                 if_version,
                 ..
             } => {
-                let accepted = self
-                    .change(&principal, Some(actor), id, guard, &change, if_version)
-                    .await?;
-                self.propagate().await;
+                let author = Author {
+                    name: principal.author(),
+                    actor: Some(actor),
+                    authorise: &authorise,
+                };
+                let mut accepted = self.change(&author, id, guard, &change, if_version).await?;
+                if change.is_about_access() {
+                    accepted.unconfirmed = self.confirm_access().await;
+                } else {
+                    self.propagate().await;
+                }
                 encode(&accepted)
             }
             Request::Apply { guard: None, .. } | Request::Lease { guard: None, .. } => {
@@ -210,7 +231,14 @@ impl Control {
                 id,
                 guard: Some(guard),
                 command,
-            } => encode(&self.lease(id, guard, &command).await?),
+            } => {
+                let author = Author {
+                    name: None,
+                    actor: None,
+                    authorise: &authorise,
+                };
+                encode(&self.lease(&author, id, guard, &command).await?)
+            }
             Request::Leases => encode(&self.leases(&principal, "").await?),
             Request::LeasesWithPrefix(prefix) => encode(&self.leases(&principal, &prefix).await?),
             Request::WatchLease {
@@ -219,7 +247,11 @@ impl Control {
                 until,
             } => encode(&self.watch_lease(&name, offset, until).await?),
             Request::Local(request) => self.dispatch_local(request, data).await?,
-        })
+        };
+        if !is_write {
+            authorise()?;
+        }
+        Ok(answer)
     }
 
     async fn dispatch_local(
@@ -256,6 +288,11 @@ impl Control {
             Local::AwaitRevision(revision) => {
                 self.within(self.until(|| self.applied_revision() >= revision))
                     .await?
+            }
+            Local::AwaitAccess(revision) => {
+                self.within(self.until(|| self.revision() >= revision))
+                    .await?;
+                self.within(self.setup.shards.await_access()).await?;
             }
             Local::EnableCatalog => {
                 self.follower.borrow_mut().enable();
@@ -309,19 +346,18 @@ impl Control {
     }
 
     /// Waits briefly until the live nodes use this node's revision, so that the caller's next command
-    /// sees the change whichever node it reaches.
-    async fn propagate(&self) {
-        let (mut nodes, states) = (self.all_nodes(), self.gossip_states());
-        nodes.retain(|node| {
-            states
-                .get(node)
-                .is_none_or(|state| *state == MemberState::Alive)
-        });
+    /// sees the change whichever node it reaches. Returns those that do.
+    pub(super) async fn propagate(&self) -> Vec<NodeId> {
+        let (mut nodes, _) = self.alive_and_suspect();
         if nodes.len() > PARALLEL_COUNT_MAX {
             nodes = vec![self.me()];
         }
-        self.ask_all::<()>(nodes, Local::AwaitRevision(self.revision()))
+        let answers = self
+            .ask_all::<()>(nodes, Local::AwaitRevision(self.revision()))
             .await;
+        (answers.into_iter())
+            .filter_map(|(node, answer)| answer.ok().map(|_| node))
+            .collect()
     }
 
     async fn operation(&self, id: u64) -> Result<Operation, CallError> {

@@ -6,12 +6,12 @@ use std::io;
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Disk, Health, Operation};
 use ringwood_core::id::{ClusterId, GroupId, Index, NodeId};
-use ringwood_core::topology::ReplicaSummary;
+use ringwood_core::topology::{ReplicaSummary, are_foreign};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Control, RETRY_PAUSE, TIMEOUT};
-use crate::client::channel::Channel;
+use crate::client::channel::{Channel, ForeignNode};
 use crate::client::reply::{AnyReply, Decoder, Reply};
 use crate::event_loop::Elections;
 use crate::gossip::MemberState;
@@ -25,7 +25,7 @@ type Answers<T> = BTreeMap<NodeId, io::Result<(String, T)>>;
 
 /// Tries all addresses at once. Only an answer from the expected node counts.
 async fn ask(
-    cluster: ClusterId,
+    (cluster, identity): (ClusterId, u64),
     tls: Option<Tls>,
     node: NodeId,
     addresses: Vec<String>,
@@ -41,6 +41,10 @@ async fn ask(
         let mut failure = io::Error::other("another node answers there");
         while let Some(attempt) = attempts.join_next().await {
             match attempt? {
+                (Ok(channel), _) if are_foreign(identity, channel.identity) => {
+                    failure = io::Error::other(ForeignNode);
+                }
+                (Err(_), _) if failure.get_ref().is_some_and(|it| it.is::<ForeignNode>()) => {}
                 (Ok(channel), address) if channel.node == node => {
                     let answer = channel.call_any(&Request::Local(request), decode).await?;
                     let answer = answer.map_err(|error| match error {
@@ -61,7 +65,27 @@ async fn ask(
     timeout(TIMEOUT, ask).await?
 }
 
+/// Whether a node of another cluster with the same id has answered.
+pub(super) fn is_foreign<T>(answer: &io::Result<T>) -> bool {
+    let cause = answer.as_ref().err().and_then(io::Error::get_ref);
+    cause.is_some_and(|it| it.is::<ForeignNode>())
+}
+
 impl Control {
+    fn cluster(&self) -> (ClusterId, u64) {
+        (
+            self.setup.identity.cluster,
+            self.catalog().topology().identity,
+        )
+    }
+
+    /// All nodes, divided by what gossip says of them.
+    pub(super) fn alive_and_suspect(&self) -> (Vec<NodeId>, Vec<NodeId>) {
+        let states = self.gossip_states();
+        let is_alive = |node: &NodeId| states.get(node).is_none_or(|it| *it == MemberState::Alive);
+        self.all_nodes().into_iter().partition(is_alive)
+    }
+
     pub(super) fn all_nodes(&self) -> Vec<NodeId> {
         self.catalog().topology().nodes.keys().copied().collect()
     }
@@ -119,7 +143,7 @@ impl Control {
                 addresses = vec![self.own_address()];
             }
             let answer = ask(
-                self.setup.identity.cluster,
+                self.cluster(),
                 self.setup.security.dialling().cloned(),
                 node,
                 addresses,
@@ -203,13 +227,9 @@ impl Control {
                 Change::CreateLogs(..)
                 | Change::CreateTopic(..)
                 | Change::CreateAssigned(..)
-                | Change::DeleteLogs(_)
-                | Change::Grant { .. }
-                | Change::Revoke { .. }
-                | Change::SetPassword { .. }
-                | Change::Access(_)
-                | Change::DeleteUser(_),
+                | Change::DeleteLogs(_),
             ) => nodes.clear(),
+            Some(change) if change.is_about_access() => nodes.clear(),
             Some(Change::Register { name, address, .. }) => {
                 let catalog = self.catalog();
                 nodes.retain(|id| {
@@ -227,7 +247,7 @@ impl Control {
             let found = self.catalog().find_node(node);
             if let Ok(node) = found {
                 let answer = ask(
-                    self.setup.identity.cluster,
+                    self.cluster(),
                     self.setup.security.dialling().cloned(),
                     node,
                     vec![address.clone()],

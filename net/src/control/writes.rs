@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use ringwood_core::catalog::access::Principal;
 use ringwood_core::catalog::call::{Accepted, CallError, Local};
 use ringwood_core::catalog::request::{Guard, Intent, Prepared, verdict};
 use ringwood_core::catalog::{Change, Health, Outcome, Plan, Refusal};
@@ -19,11 +18,20 @@ use crate::security::audit::{Actor, CHANGE_SIZE_MAX, Kind};
 /// How often a change is planned again because another one came first.
 const REPLAN_COUNT_MAX: usize = 16;
 
+/// Who asks for a write.
+pub(super) struct Author<'a> {
+    /// For the history.
+    pub(super) name: Option<String>,
+    /// For the audit trail.
+    pub(super) actor: Option<&'a Actor>,
+    /// Checks the author's rights in the catalog as it is now.
+    pub(super) authorise: &'a dyn Fn() -> Result<(), Refusal>,
+}
+
 impl Control {
     async fn write(
         &self,
-        by: Option<String>,
-        actor: Option<&Actor>,
+        author: &Author<'_>,
         id: u64,
         guard: Guard,
         intent: Intent<'_>,
@@ -36,8 +44,12 @@ impl Control {
             let result = match prepared {
                 Ok(Prepared::Decided(outcome)) => Ok((Plan::default(), outcome)),
                 Ok(Prepared::Propose(plan, action)) => {
-                    let result = self.commit(by.clone(), id, *action).await.map(verdict);
-                    if let (Some(actor), Intent::Change(change, ..)) = (actor, intent)
+                    (author.authorise)()?;
+                    let result = self
+                        .commit(author.name.clone(), id, *action)
+                        .await
+                        .map(verdict);
+                    if let (Some(actor), Intent::Change(change, ..)) = (author.actor, intent)
                         && matches!(result, Ok(Some(Ok(_))) | Err(CallError::Unknown))
                     {
                         self.audit(actor, change, &plan, result.is_ok());
@@ -99,8 +111,7 @@ impl Control {
 
     pub(super) async fn change(
         &self,
-        author: &Principal,
-        actor: Option<&Actor>,
+        author: &Author<'_>,
         id: u64,
         guard: Guard,
         change: &Change,
@@ -117,9 +128,7 @@ impl Control {
         let busy = |_| CallError::Unavailable("the node is busy with other changes".into());
         let _planning = timeout(TIMEOUT, self.planning.lock()).await.map_err(busy)?;
         let intent = Intent::Change(change, &health, if_version);
-        let (plan, outcome) = self
-            .write(author.author(), actor, id, guard, intent)
-            .await?;
+        let (plan, outcome) = self.write(author, id, guard, intent).await?;
         let operation = match outcome {
             Outcome::Operation(id) => Some(id),
             _ => None,
@@ -129,12 +138,13 @@ impl Control {
 
     pub(super) async fn lease(
         &self,
+        author: &Author<'_>,
         id: u64,
         guard: Guard,
         command: &Command,
     ) -> Result<(Answer, u64), CallError> {
         match self
-            .write(None, None, id, guard, Intent::Lease(command))
+            .write(author, id, guard, Intent::Lease(command))
             .await?
         {
             (_, Outcome::Lease(answer)) => Ok((answer, self.catalog().offset())),
@@ -156,7 +166,7 @@ impl Control {
     /// be repeated.
     async fn upgrade(
         &self,
-        author: &Principal,
+        author: &Author<'_>,
         id: u64,
         guard: Guard,
     ) -> Result<Accepted, CallError> {
@@ -168,6 +178,7 @@ impl Control {
         }
         let started = self.catch_up().await.and(self.started().await);
         started.map_err(|_| CallError::Unknown)?;
+        (author.authorise)()?;
         // The entry is planned for this state, so it is refused if another node registers meanwhile.
         let catalog = self.catalog().clone();
         let mut health = Health::default();
@@ -175,7 +186,7 @@ impl Control {
             health.down = self.below_latest(Local::MarkLevel(Level::LATEST)).await;
         }
         if let (_, Some(action)) = catalog.plan(&Change::Upgrade, &health)?
-            && let Err(refusal) = self.commit(author.author(), id, action).await?
+            && let Err(refusal) = self.commit(author.name.clone(), id, action).await?
             && self.catalog().topology().level < Level::LATEST
         {
             return Err(refusal.into());

@@ -35,6 +35,8 @@ const COLD_READ_COUNT_MAX: usize = 32;
 #[derive(Debug)]
 pub(crate) enum Command {
     Topology(Arc<Topology>),
+    /// Takes the node's current grants, and replies.
+    Access(UnboundedSender<()>),
     Reply {
         to: Caller,
         frame: Bytes,
@@ -188,6 +190,11 @@ impl EventLoop {
                         .set_topology(now, Arc::clone(&topology), &mut self.effects);
                     self.follow_topology(now, &topology);
                 }
+                Command::Access(reply) => {
+                    self.update_guard(Arc::clone(self.connections.guard.topology()));
+                    self.share_cluster_state(now);
+                    let _ = reply.send(());
+                }
                 Command::Reply { to, frame, is_last } => {
                     self.effects.list.push(conn::reply(to.connection, frame));
                     if is_last {
@@ -222,11 +229,7 @@ impl EventLoop {
 
     /// Brings links, routing and grants in line with the topology that the shard has.
     pub(crate) fn follow_topology(&mut self, now: Nanos, topology: &Arc<Topology>) {
-        self.connections
-            .guard
-            .update(Arc::clone(topology), self.security.policy());
-        let own = self.security.dialling().map(|it| it.principal());
-        self.connections.guard.check_own(own.as_ref());
+        self.update_guard(Arc::clone(topology));
         self.router.set_placement(Placement::of(topology));
         self.connections
             .set_shard_count(topology.shard_count.into());

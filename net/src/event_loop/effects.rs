@@ -15,6 +15,7 @@ use crate::transport::stream;
 impl EventLoop {
     /// Performs all effects, then submits the queued sends.
     pub(crate) fn perform(&mut self, now: Nanos) -> Result<(), NodeFailure> {
+        self.share_cluster_state(now);
         // An effect that fails immediately can produce more effects.
         while !self.effects.list.is_empty() {
             self.router.collect(&mut self.shard, &mut self.effects);
@@ -49,6 +50,11 @@ impl EventLoop {
                 frame,
                 or_busy,
             } => {
+                let frame = match frame.payload.is_empty() {
+                    true => Some(frame),
+                    false => self.screen(now, connection, frame, or_busy),
+                };
+                let Some(frame) = frame else { return Ok(()) };
                 let shard = &mut self.shard;
                 let or_busy = or_busy.map(|busy| move || shard.frame_of(&busy));
                 if self.connections.answer(now, connection, frame, or_busy) {

@@ -88,6 +88,7 @@ impl EventLoop {
 
     /// Takes the connections and envelopes that other shards have sent.
     pub(crate) fn read_mesh(&mut self, now: Nanos) {
+        self.share_cluster_state(now);
         self.run_commands(now);
         let (handover_count, envelope_count) = std::mem::take(&mut self.queued);
         for _ in 0..handover_count {

@@ -1,6 +1,7 @@
 //! A shard's event loop. Each turn feeds completions to the shard, performs the resulting effects,
 //! and submits all I/O in one system call. Protocol decisions belong to the shard.
 
+mod access;
 mod control;
 mod effects;
 mod expansions;
@@ -178,6 +179,8 @@ pub(crate) struct EventLoop {
     date_at: Nanos,
     board: Arc<Board>,
     security: Security,
+    /// The guard's grants are at least as recent as this revision.
+    guard_revision: u64,
     /// The version of the gossiped addresses in use.
     moved_version: u64,
     /// What the mesh held before this turn's time was read. A later request must wait for the next turn:
@@ -221,6 +224,7 @@ impl EventLoop {
             date_at: Nanos(0),
             board: network.board,
             security: network.security,
+            guard_revision: 0,
             moved_version: 0,
             queued: (0, 0),
             ready_pipes: Vec::new(),

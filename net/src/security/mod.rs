@@ -19,6 +19,7 @@ pub(crate) mod acceptor;
 pub mod audit;
 mod certificate;
 mod explain;
+pub(crate) mod freshness;
 #[doc(hidden)]
 pub mod pem;
 mod session;
@@ -52,6 +53,8 @@ use crate::threading::lock;
 
 /// At most one refused connection is reported in this time.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a request waits for the node to learn of a revocation.
+const REVOCATION_WAIT: Duration = Duration::from_secs(2);
 
 /// How strictly a node uses TLS. A running cluster moves through these in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,6 +80,7 @@ struct Shared {
     policy: Mutex<Arc<Policy>>,
     /// See [`Security::await_policy`].
     is_policy_ready: watch::Sender<bool>,
+    freshness: Arc<freshness::Freshness>,
     trail: Mutex<audit::Trail>,
     gossip_key: Option<Key>,
     notices: Notices,
@@ -97,6 +101,7 @@ impl Security {
             mode,
             policy,
             is_policy_ready: watch::Sender::new(false),
+            freshness: Arc::default(),
             trail: Mutex::default(),
             gossip_key: gossip_key.cloned(),
             notices,
@@ -167,6 +172,32 @@ impl Security {
     #[doc(hidden)]
     pub async fn await_policy(&self) {
         let _ = self.0.is_policy_ready.subscribe().wait_for(|it| *it).await;
+    }
+
+    /// Call it after reading records for a client, and check its rights afterwards. Returns false if the
+    /// records must be withheld, because this node still lacks a revocation that a peer knows.
+    #[doc(hidden)]
+    pub async fn await_revocations(&self, principal: &Principal) -> bool {
+        let freshness = self.freshness();
+        if *principal == Principal::Anonymous || !freshness.is_behind() {
+            return true;
+        }
+        let needed = freshness.state().access_revision;
+        let wait = freshness.until(|it| it.enforced() >= needed);
+        Box::pin(tokio::time::timeout(REVOCATION_WAIT, wait))
+            .await
+            .is_ok()
+    }
+
+    /// Whether a peer knows of a revocation that this node lacks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_revocations(&self) -> bool {
+        self.freshness().is_behind()
+    }
+
+    pub(crate) fn freshness(&self) -> &Arc<freshness::Freshness> {
+        &self.0.freshness
     }
 
     pub(crate) fn is_policy_ready(&self) -> bool {

@@ -155,6 +155,17 @@ impl Shards {
             .is_some()
     }
 
+    /// Tells the shards to take the node's current grants.
+    pub(crate) fn update_access(&self) {
+        let (unheard, _) = unbounded_channel();
+        self.command_all(|| Command::Access(unheard.clone()));
+    }
+
+    /// The same, and waits until they have.
+    pub(crate) async fn await_access(&self) {
+        self.collect(Command::Access).await;
+    }
+
     /// The state of every replica on this node.
     pub(crate) async fn summaries(&self) -> Vec<ReplicaSummary> {
         self.collect(Command::Summarize).await.concat()

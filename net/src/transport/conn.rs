@@ -161,6 +161,10 @@ impl Connections {
         self.list.get_mut(&id)
     }
 
+    pub(crate) fn remote(&mut self, id: ConnectionId) -> Option<(&mut Remote, &Guard)> {
+        Some((&mut self.list.get_mut(&id)?.remote, &self.guard))
+    }
+
     pub(crate) fn remove(&mut self, id: ConnectionId) -> Option<Connection> {
         self.handshaking.remove(&id);
         self.clients.remove(&id);

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::frame::link::LinkReplies;
+use ringwood_core::frame::v2::ClusterState;
 use ringwood_core::id::{Nanos, NodeId};
 use ringwood_core::limits::PEER_QUEUE_SIZE_MAX;
 use ringwood_core::shard::Outgoing;
@@ -313,7 +314,10 @@ impl Link {
             Lane::Bulk => OFFLINE_QUEUE_SIZE_MAX,
             _ => 0,
         };
-        if self.outbox.size() + frame.size() > size_max {
+        // No record may overtake a `ClusterState`. The next handshake repeats it for a link that is down.
+        if self.outbox.size() + frame.size() > size_max
+            && !(is_up && ClusterState::starts(&frame.head))
+        {
             self.dropped_count += 1;
             return;
         }

@@ -3,7 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use ringwood_core::topology::{CATALOG_NAME, kept_name};
+use ringwood_core::topology::{CATALOG_NAME, Level, kept_name};
+use ringwood_net::client::admin::Change;
 use ringwood_net::client::{Client, FetchError, ReplicaState};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::{Global, parse_log_name};
@@ -13,6 +14,8 @@ use ringwood_ops::remote::survey::{Log, Survey, lacks_quorum};
 use serde::Serialize;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// This many of the longest names fit in one request.
+const EPOCH_COUNT_MAX: usize = 2048;
 
 /// Force a leader election, accepting possible data loss
 ///
@@ -75,9 +78,13 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         .map(|log| log.name.clone())
         .collect();
     validate(&survey, &stuck)?;
-    if overview.is_some_and(|it| it.problem.is_some()) {
+    if overview.as_ref().is_some_and(|it| it.problem.is_some()) {
         accept_for_catalog(&client, &survey, deadline).await;
     }
+    if overview.is_none_or(|it| it.level >= Level::V4.0) {
+        start_epochs(&client, &stuck).await;
+    }
+    let deadline = Instant::now() + global.append_timeout();
     while !leaderless(&survey, &stuck).is_empty() {
         for log in leaderless(&survey, &stuck) {
             if Instant::now() >= deadline {
@@ -85,7 +92,7 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 return Err(Failure::new(Exit::NoLeader, why)
                     .fix("check the alarms in 'ringwood status', or use a longer --timeout"));
             }
-            let sent = client.accept_loss(&log.name).await;
+            let sent = client.confirm_loss(&log.name).await;
             let reports = sent.map_err(|error| connect::fetch_failure(&log.name, 0, error))?;
             connect::require_authorised(&reports)?;
         }
@@ -115,12 +122,23 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
+/// The epochs start before any offset is reused. A catalog that stays unavailable does not keep the logs down.
+async fn start_epochs(client: &Client, logs: &[String]) {
+    for logs in logs.chunks(EPOCH_COUNT_MAX) {
+        if let Err(error) = client.apply(&Change::StartEpochs(logs.to_vec())).await {
+            return output::message(format!(
+                "warning: no leader epoch was started, so Kafka consumers cannot notice a loss; rewind those beyond the ends below: {error}"
+            ));
+        }
+    }
+}
+
 /// The catalog shares the journal of shard 0, so the same fault usually stops it too. Nodes that
 /// applied a change that is now lost report that in `status`.
 async fn accept_for_catalog(client: &Client, survey: &Survey, deadline: Instant) {
     let is_stuck = survey.has_catalog_alarm();
     while is_stuck && Instant::now() < deadline {
-        let _ = client.accept_loss(CATALOG_NAME).await;
+        let _ = client.confirm_loss(CATALOG_NAME).await;
         if !client.overview().await.is_ok_and(|it| lacks_quorum(&it)) {
             return;
         }
@@ -140,7 +158,7 @@ async fn accept_for_kept(
     let kept = kept_name(log);
     let fault = |error| connect::fetch_failure(&kept, 0, error);
     loop {
-        connect::require_authorised(&client.accept_loss(&kept).await.map_err(fault)?)?;
+        connect::require_authorised(&client.confirm_loss(&kept).await.map_err(fault)?)?;
         match tokio::time::timeout(10 * POLL_INTERVAL, client.end_offset(&kept)).await {
             Ok(Ok(_)) => return Ok(()),
             _ if Instant::now() >= deadline => return Err(fault(FetchError::NoLeader)),

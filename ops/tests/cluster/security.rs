@@ -12,6 +12,7 @@ mod logins;
 mod namespaces;
 mod nodes;
 mod oauth;
+mod stale_nodes;
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -105,12 +106,22 @@ impl Raw {
 
     /// Sends a frame, and passes the next version 1 frame to `take`.
     fn call<T>(&mut self, body: &impl Body, take: impl FnOnce(Message<'_>) -> T) -> T {
-        let (mut frame, mut buffer) = (BytesMut::new(), [0; 4096]);
+        self.send(body);
+        self.receive(take)
+    }
+
+    fn send(&mut self, body: &impl Body) {
+        let mut frame = BytesMut::new();
         self.writer.write(body, &mut frame);
+        self.stream
+            .write_all(&self.tls.encrypt(&[frame.freeze()]))
+            .unwrap();
+    }
+
+    fn receive<T>(&mut self, take: impl FnOnce(Message<'_>) -> T) -> T {
+        let mut buffer = [0; 4096];
         loop {
-            self.stream
-                .write_all(&self.tls.encrypt(&[frame.split().freeze()]))
-                .unwrap();
+            self.stream.write_all(&self.tls.encrypt(&[])).unwrap();
             while let Some(received) = self.assembler.next_any().unwrap() {
                 if let Received::V1(frame) = received {
                     return take(frame.message().unwrap());

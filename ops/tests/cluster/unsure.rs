@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ringwood_core::catalog::Catalog;
 use ringwood_testing::{
     Dev, Served, await_death, command, current, eventually, feed, json, pid_of, ringwood, start,
     stderr, tempdir,
@@ -131,6 +132,14 @@ fn accept_loss_resumes_logs_with_an_unsure_majority() {
     assert_eq!(accepted.status.code(), Some(0), "{}", stderr(&accepted));
     let text = String::from_utf8_lossy(&accepted.stdout).into_owned();
     assert!(text.starts_with(&format!("{log} goes on at ")), "{text}");
+    let stored = |dir: &PathBuf| Catalog::decode(&std::fs::read(dir.join("catalog")).ok()?);
+    eventually("the log has an epoch that starts at its end", || {
+        dirs.iter().filter_map(stored).any(|catalog| {
+            let logs = catalog.topology().logs.values().filter(|it| it.name == log);
+            (logs.flat_map(|it| &it.restores))
+                .any(|it| text.contains(&format!(" at {},", it.offset)))
+        })
+    });
     let all = accept(&["--all"]);
     assert_eq!(all.status.code(), Some(0), "{}", stderr(&all));
     dev.await_status(0);

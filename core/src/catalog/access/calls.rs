@@ -126,6 +126,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             | Local::Elections
             | Local::Compare { .. }
             | Local::AwaitRevision(_)
+            | Local::AwaitAccess(_)
             | Local::EnableCatalog
             | Local::ProbeArchive(..)
             | Local::MarkLevel(_)
@@ -140,6 +141,7 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         Change::CreateLogs(names, _)
         | Change::AlterLogs(names, _)
         | Change::DeleteLogs(names)
+        | Change::StartEpochs(names)
         | Change::CreateTopic(names, ..)
         | Change::CreateAssigned(names, ..)
         | Change::AlterTopic(names, ..) => {

@@ -354,6 +354,24 @@ impl Planner<'_> {
         (self.catalog.topology.level >= Level::V2).then_some(count as u8)
     }
 
+    pub(super) fn start_epochs(&mut self, names: &[String]) -> Result<Edit, Refusal> {
+        (self.catalog).require_level(Level::V4, "epochs for accepted losses")?;
+        let (health, logs) = (self.health, &self.catalog.topology.logs);
+        let cuts = self.find_logs(names)?.into_iter().filter_map(|group| {
+            let (log, end) = (&logs[&group], health.ends.get(&group)?);
+            let (offset, term) = (end.offset, end.term.0 + 1);
+            let is_stuck = log.voters.iter().all(|it| !health.down.contains(it))
+                && health.tolerance(group, &log.voters).is_none()
+                && !log.is_forced;
+            let is_new =
+                (log.restores.last()).is_none_or(|it| (it.offset, it.term) != (offset, term));
+            (is_stuck && is_new).then_some((group, offset, term))
+        });
+        let cuts = cuts.collect();
+        self.plan.summary = format!("accept a loss of records in {}", listed(names));
+        Ok(Edit::StartEpochs { cuts })
+    }
+
     pub(super) fn delete_logs(&mut self, names: &[String]) -> Result<Edit, Refusal> {
         let groups = self.find_logs(names)?;
         self.plan.summary = format!("delete {}", listed(names));

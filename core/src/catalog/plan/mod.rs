@@ -63,6 +63,7 @@ impl Catalog {
                 planner.alter_logs(names, options, settings)
             }
             Change::DeleteLogs(names) => planner.delete_logs(names),
+            Change::StartEpochs(names) => planner.start_epochs(names),
             Change::Register {
                 node,
                 name,
@@ -465,7 +466,7 @@ impl Planner<'_> {
                 "run the new release on every node first",
             ));
         }
-        self.step("mark every data directory as format 5");
+        self.step("mark every data directory as format 6");
         if !topology.has_catalog() {
             self.step("start the catalog");
         }
@@ -475,7 +476,7 @@ impl Planner<'_> {
         ));
         self.plan
             .warnings
-            .push("releases before 0.1.3 cannot open the data directories afterwards".into());
+            .push("releases before 0.1.4 cannot open the data directories afterwards".into());
         Ok(topology.has_catalog().then_some(Edit::SetLevel { level }))
     }
 }

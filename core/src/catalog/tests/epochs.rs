@@ -1,7 +1,8 @@
 //! The epochs that restores and recoveries start.
 
 use super::*;
-use crate::topology::RestorePoint;
+use crate::id::{Index, Term};
+use crate::topology::{ReplicaEnd, ReplicaSummary, RestorePoint};
 
 /// The time of this epoch.
 fn time(epoch: u64) -> UnixSeconds {
@@ -77,4 +78,95 @@ fn a_recovery_starts_an_epoch_in_forced_and_in_later_logs() {
         ["log0", "log1", "new0"].map(|it| points(&catalog, it)),
         [vec![(100, 7)], vec![], vec![(100, 0)]]
     );
+}
+
+fn change(catalog: &mut Catalog, epoch: u64, change: Change, health: &Health) {
+    let (_, action) = catalog.plan(&change, health).unwrap();
+    apply(catalog, epoch, action.unwrap());
+}
+
+#[test]
+fn a_log_with_a_reused_name_starts_above_the_old_epochs_whatever_the_clock() {
+    let (mut catalog, health) = (Cluster::new(3, 1).state().clone(), Health::default());
+    let epochs = [
+        ("t-", 100),
+        ("t-", 100),
+        ("t-", 5),
+        ("t-", 900),
+        ("t-", 0),
+        ("u-", 0),
+    ]
+    .map(|(topic, now)| {
+        let create = Change::CreateLogs(names(topic, [0]), LogOptions::default());
+        change(&mut catalog, now, create, &health);
+        let epoch = catalog.user_logs().last().unwrap().1.record_epoch();
+        change(
+            &mut catalog,
+            now,
+            Change::DeleteLogs(names(topic, [0])),
+            &health,
+        );
+        epoch
+    });
+    assert_eq!(epochs, [0, 100, 116, 132, 900, 0]);
+}
+
+#[test]
+fn an_accepted_loss_starts_one_epoch_where_the_winning_replica_ends() {
+    for (unsure_count, expected) in [(1, vec![]), (2, vec![(100, 70)])] {
+        let (mut catalog, mut health) = (Cluster::new(3, 1).state().clone(), Health::default());
+        for (node, term, index) in [(1, 1, 9), (2, 2, 7), (3, 2, 6)] {
+            let end = ReplicaEnd {
+                term: Term(term),
+                index: Index(index),
+                offset: 10 * index,
+            };
+            let replica = ReplicaSummary {
+                group: GroupId(1),
+                is_healthy: node > unsure_count,
+                end: Some(end),
+                ..ReplicaSummary::default()
+            };
+            health.observe(NodeId(node), &[replica]);
+        }
+        for now in [100, 200] {
+            change(
+                &mut catalog,
+                now,
+                Change::StartEpochs(names("log", [0])),
+                &health,
+            );
+        }
+        assert_eq!(points(&catalog, "log0"), expected);
+    }
+}
+
+#[test]
+fn an_upgrade_commits_an_identity_and_nothing_new_is_stored_before_it() {
+    let (mut catalog, health) = (Cluster::new(3, 1).state().clone(), Health::default());
+    assert_ne!(catalog.topology.identity, 0);
+    (catalog.topology.level, catalog.topology.identity) = (Level::V3, 0);
+    let (user, grants) = (
+        "bob".into(),
+        vec![access::Grant::cluster(access::Right::Read)],
+    );
+    change(&mut catalog, 1, Change::Grant { user, grants }, &health);
+    change(
+        &mut catalog,
+        1,
+        Change::DeleteLogs(names("log", [0])),
+        &health,
+    );
+    let stored = |it: &Catalog| {
+        (
+            it.topology.identity,
+            it.topology.access_revision,
+            it.deleted_epochs.len(),
+        )
+    };
+    assert_eq!(stored(&catalog), (0, 0, 0));
+    let id = catalog.topology.revision;
+    change(&mut catalog, 1, Change::Upgrade, &health);
+    change(&mut catalog, 1, Change::DeleteUser("bob".into()), &health);
+    assert_eq!(stored(&catalog), (id, catalog.topology.revision, 0));
 }

@@ -9,6 +9,7 @@ use crate::frame::Kind;
 use crate::frame::greeting::Welcome;
 use crate::frame::v2::Message;
 use crate::id::{ConnectionId, Nanos};
+use crate::topology::are_foreign;
 
 /// How long after the first welcome the other endpoints are waited for.
 const GRACE: Nanos = Nanos::from_millis(500);
@@ -171,7 +172,10 @@ impl Session {
             // The id comes from names alone, so two clusters can share it.
             let own = clusters.iter_mut().find(|held_welcomes| {
                 let newest = &held_welcomes[0].1.cluster;
-                newest.id == held.cluster.id && !newest.has_other_logs(&held.cluster)
+                let [one, other] = [held_welcomes[0].0, at].map(|at| self.endpoints[at].identity);
+                !are_foreign(one, other)
+                    && newest.id == held.cluster.id
+                    && !newest.has_other_logs(&held.cluster)
             });
             match own {
                 Some(held_welcomes) => held_welcomes.push((at, held)),
@@ -188,6 +192,9 @@ impl Session {
             .map(|(at, _)| self.address(*at))
             .collect();
         let (name, addresses) = (name.escape_debug(), addresses.join(", "));
-        format!("{name} ({:032x}) at {addresses}", id.0)
+        match self.endpoints[held_welcomes[0].0].identity {
+            0 => format!("{name} ({:032x}) at {addresses}", id.0),
+            it => format!("{name} ({:032x}, identity {it:016x}) at {addresses}", id.0),
+        }
     }
 }

@@ -154,3 +154,30 @@ fn a_removed_node_gets_no_catalog_requests_and_no_reads() {
         );
     }
 }
+
+fn identify(harness: &mut Harness, connection: ConnectionId, identity: u64) {
+    let state = v2::ClusterState {
+        identity,
+        access_revision: 0,
+    };
+    (harness.client).step_v2(connection, v2::Message::ClusterState(state));
+}
+
+#[test]
+fn a_node_with_another_identity_is_outvoted_or_dropped_later() {
+    for first in [0, 8] {
+        let (mut harness, [a, b, c]) = start();
+        for (connection, node, identity) in [(a, A, first), (b, B, 7), (c, C, 7)] {
+            identify(&mut harness, connection, identity);
+            welcome_at(&mut harness, connection, node, identity);
+        }
+        assert_eq!(harness.closed.is_empty(), first == 0);
+        identify(&mut harness, a, 8);
+        harness.pass(ms(1));
+        assert_eq!(harness.closed, [a]);
+        assert_eq!(
+            (harness.client.cluster_identity(), harness.client.revision()),
+            (7, 7)
+        );
+    }
+}

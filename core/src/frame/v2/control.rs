@@ -2,6 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::frame::header::KIND_AT;
 use crate::limits::FRAME_BODY_SIZE_MAX;
 
 /// Room in a frame's body for the fixed fields of a call or reply.
@@ -18,6 +19,24 @@ pub const CALL_REPLY_SIZE_MAX: usize = FRAME_BODY_SIZE_MAX - FIELDS_SIZE;
 pub struct Changed {
     /// The node's new topology revision.
     pub revision: u64,
+}
+
+/// What a node knows of its cluster, from feature level 4 on. It is part of every handshake, and is repeated
+/// on every connection when it changes, ahead of any later record.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClusterState {
+    /// The cluster's random identity; 0 if the node has yet to learn it.
+    pub identity: u64,
+    /// The latest revision that may have taken a right away. The node need not have applied it yet.
+    pub access_revision: u64,
+}
+
+impl ClusterState {
+    /// Whether these bytes start a frame of this kind.
+    #[must_use]
+    pub fn starts(head: &[u8]) -> bool {
+        head.get(KIND_AT) == Some(&90)
+    }
 }
 
 /// Asks for `Settings` and `Welcome` again.

@@ -11,8 +11,8 @@
 //!  | starts: life, number  | pins: node, incarnation, life, number | ...
 //!  1280                                    1408
 //!  | stopped: a bit for each log           | beginnings: a lsn for each start | ...
-//!  1920                                    3072
-//!  | stopped: the same, from log 1,024 on  | zeros to the sector's end
+//!  1920                                    3072              3080
+//!  | stopped: the same, from log 1,024 on  | access revision | zeros to the sector's end
 //! ```
 //!
 //! `stopped` marks the logs whose replica has diverged from the majority. Like a pin, that flag
@@ -47,7 +47,8 @@ const STOPPED_AT: usize = PINS_AT + VOTER_COUNT_MAX * PIN_SIZE;
 const STOPPED_SIZE: usize = 128;
 const BEGINNINGS_AT: usize = STOPPED_AT + STOPPED_SIZE;
 const MORE_STOPPED_AT: usize = BEGINNINGS_AT + START_COUNT_MAX * 8;
-const END_AT: usize = MORE_STOPPED_AT + GROUP_COUNT_MAX / 8 - STOPPED_SIZE;
+const ACCESS_REVISION_AT: usize = MORE_STOPPED_AT + GROUP_COUNT_MAX / 8 - STOPPED_SIZE;
+const END_AT: usize = ACCESS_REVISION_AT + 8;
 
 const KIND: SectorKind = SectorKind {
     magic: u32::from_le_bytes(*b"RWPN"),

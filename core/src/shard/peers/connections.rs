@@ -45,7 +45,9 @@ impl Peers<'_> {
             return hello;
         };
         let expect = self.cx.encoder.frame_v2(&v2::Message::Expect(expect));
-        [hello, expect.head].concat().into()
+        [hello, self.state_frame_for((peer, lane)), expect.head]
+            .concat()
+            .into()
     }
 
     pub(crate) fn on_first_message(
@@ -79,11 +81,9 @@ impl Peers<'_> {
             let detail = "the handshake is incomplete or out of order";
             return self.refuse(connection, RefusedReason::HelloMisplaced, detail);
         };
-        match self
-            .peers
-            .handshake
-            .verify(self.cx, &self.peers.nodes, &hello, expect)
-        {
+        let identity = (self.peers.cluster.pending.get(&connection)).map_or(0, |it| it.identity);
+        let verify = |()| (self.peers.handshake).verify(self.cx, &self.peers.nodes, &hello, expect);
+        match self.peers.cluster.check(identity).and_then(verify) {
             Ok(()) => self.open_session(connection, hello, Some(expect), v2::VERSION, false),
             Err((reason, detail)) => self.refuse(connection, reason, &detail),
         }
@@ -97,6 +97,12 @@ impl Peers<'_> {
         version: u8,
         is_gone: bool,
     ) {
+        let state = self
+            .peers
+            .cluster
+            .pending
+            .remove(&connection)
+            .unwrap_or_default();
         let claim = Claim {
             cluster: ClusterId(u128::from_le_bytes(hello.cluster)),
             node: NodeId(hello.node),
@@ -121,9 +127,11 @@ impl Peers<'_> {
                     self.peers.identities.verify(self.cx.now, node, &directory)
                 {
                     let detail = format!("{}: {why}", self.cx.topology.name_of(node));
+                    let reason = self.peers.cluster.reason_for(state.identity, reason);
                     return self.refuse(connection, reason, &detail);
                 }
                 self.peers.handshake.on_accepted(node, expect);
+                self.on_cluster_state(connection, state);
                 if version >= v2::VERSION {
                     let accept = v2::Message::Accept(v2::Accept {
                         node: self.cx.config.me.0,
@@ -160,6 +168,7 @@ impl Peers<'_> {
     /// emptied or restored. Nor does anything that a caller claims, since a copy can call from anywhere.
     pub(crate) fn on_wrong_incarnation(&mut self, peer: NodeId) -> Option<String> {
         if self.peers.identities.incarnation(peer).is_some()
+            || self.may_be_leftover(peer)
             || std::mem::replace(&mut self.peers.is_excluded, true)
         {
             return None;
@@ -212,6 +221,7 @@ impl Peers<'_> {
     /// Ignores the connection from now on.
     fn detach(&mut self, connection: ConnectionId) {
         self.peers.handshake.take_held(connection);
+        self.peers.cluster.pending.remove(&connection);
         self.peers.sessions.refuse(connection);
         self.peers.metadata.subscribers.remove(&connection);
         self.peers.metadata.versions.remove(&connection);

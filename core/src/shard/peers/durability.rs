@@ -118,8 +118,9 @@ impl Peers<'_> {
     /// A peer's messages are dropped until its identity is durable here, and those that need a
     /// promise also until all peers have reported. Raft resends them.
     pub(crate) fn accepts(&mut self, from: NodeId, message: &Message<'_>) -> bool {
+        let is_ignored = self.peers.is_excluded || self.peers.cluster.ignored.contains(&from);
         self.peers.identities.is_pinned(from)
-            && !self.peers.is_excluded
+            && !is_ignored
             && !(needs_promise(message) && self.peers.awaits_reports(self.cx.now))
     }
 

@@ -69,6 +69,7 @@ fn settings(config: &Config, topology: &Topology) -> v2::Message {
 
 impl Peers<'_> {
     pub(crate) fn send_metadata(&mut self, connection: ConnectionId, version: u8) {
+        let state = (version >= v2::VERSION_5).then(|| self.state_frame());
         let Metadata {
             current,
             subscribers,
@@ -80,9 +81,13 @@ impl Peers<'_> {
         let mut frame = self.cx.encoder.frame(welcome);
         if version >= v2::VERSION {
             subscribers.insert(connection);
-            frame.head = [self.cx.encoder.frame_v2(settings).head, frame.head]
-                .concat()
-                .into();
+            frame.head = [
+                state.unwrap_or_default(),
+                self.cx.encoder.frame_v2(settings).head,
+                frame.head,
+            ]
+            .concat()
+            .into();
         }
         self.cx.reply_frame(connection, frame);
     }

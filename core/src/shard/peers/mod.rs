@@ -2,6 +2,7 @@
 //!
 //! A peer's messages count only after its identity is verified and durable here.
 
+mod cluster;
 mod connections;
 mod durability;
 mod handshake;
@@ -49,6 +50,7 @@ pub(super) struct PeersState {
     metadata: Metadata,
     handshake: Handshake,
     identities: Identities,
+    cluster: cluster::Knowledge,
     reports: DurabilityReports,
     events: VecDeque<PeerEvent>,
     /// The number of corrupt frames from peers, and until when it is an alarm.
@@ -58,8 +60,14 @@ pub(super) struct PeersState {
 }
 
 impl PeersState {
-    pub(super) fn new(now: Nanos, handshake: Handshake, identities: Identities) -> Self {
+    pub(super) fn new(
+        now: Nanos,
+        handshake: Handshake,
+        identities: Identities,
+        identity: u64,
+    ) -> Self {
         Self {
+            cluster: cluster::Knowledge::new(identity),
             liveness: Liveness::new(now),
             reports: DurabilityReports::default(),
             nodes: Vec::new(),
@@ -191,6 +199,10 @@ impl Peers<'_> {
     /// Updates links and clients after the topology has replaced `old`.
     pub(super) fn follow_topology(&mut self, old: &Topology) {
         self.update_links();
+        self.learn(v2::ClusterState {
+            identity: self.cx.topology.identity,
+            access_revision: self.cx.topology.access_revision,
+        });
         self.announce_changes(old);
     }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::catalog::access::{Grant, Right};
 use crate::catalog::{Action, Catalog, Change, Health, LogOptions};
 use crate::id::{GroupId, Nanos, NodeId, UnixSeconds};
 use crate::sim::clients::AnyClient;
@@ -179,9 +180,26 @@ impl World<'_> {
             self.maybe_wipe();
         } else if in_burst && let Some(change) = operator.choose(founding_count) {
             self.try_change(&change);
+            self.maybe_revoke();
         }
         if in_burst || !self.are_changes_done() {
             self.schedule_operator();
+        }
+    }
+
+    /// Each shard announces a revocation, and holds its journal writes until it has stored that.
+    fn maybe_revoke(&mut self) {
+        if self.swarm.seed % 7 == 3 && self.operator().rng.one_in(4) {
+            let (user, grants) = (String::from("user"), vec![Grant::cluster(Right::Read)]);
+            for change in [
+                Change::Grant {
+                    user: user.clone(),
+                    grants,
+                },
+                Change::DeleteUser(user),
+            ] {
+                assert!(self.try_change(&change), "a change of users is refused");
+            }
         }
     }
 

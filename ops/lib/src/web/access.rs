@@ -75,12 +75,17 @@ async fn check(
             ));
         }
     };
-    if !security.allows_status(&principal) {
-        return Err((
+    let admit = || match security.allows_status(&principal) {
+        true => Ok(()),
+        false => Err((
             StatusCode::FORBIDDEN,
             "the certificate's user has no grant; see 'ringwood user'\n",
-        ));
-    }
-    request.extensions_mut().insert(principal);
-    Ok(next.run(request).await)
+        )),
+    };
+    admit()?;
+    request.extensions_mut().insert(principal.clone());
+    let response = next.run(request).await;
+    // The user may have been deleted while the request waited.
+    admit()?;
+    Ok(response)
 }

@@ -271,7 +271,9 @@ impl Flags {
             true => client.apply_planned(&change, &plan).await,
             false => client.apply(&change).await,
         };
-        let operation = accepted.map_err(catalog_failure)?.operation;
+        let accepted = accepted.map_err(catalog_failure)?;
+        warn_of_unconfirmed(&accepted.unconfirmed);
+        let operation = accepted.operation;
         if let Some(id) = operation.filter(|_| plan.logs_moved > 0) {
             if !self.wait {
                 let text =
@@ -291,11 +293,20 @@ impl Flags {
         if self.wait {
             completion.await?;
         }
-        print(
-            global,
-            &change_json(&plan, "done", operation),
-            &format!("done: {}\n", plan.summary),
-        )
+        let mut document = change_json(&plan, "done", operation);
+        if change.is_about_access() {
+            document["unconfirmed_nodes"] = json!(accepted.unconfirmed);
+        }
+        print(global, &document, &format!("done: {}\n", plan.summary))
+    }
+}
+
+fn warn_of_unconfirmed(nodes: &[String]) {
+    if !nodes.is_empty() {
+        output::message(format!(
+            "warning: not confirmed by {}; until such a node reaches the others, it can serve its older records under the old rights",
+            nodes.join(", ")
+        ));
     }
 }
 

@@ -186,11 +186,12 @@ async fn set_password(
         ));
     }
     let change = ringwood_kafka::set_password(user, password.as_deref());
-    connect::open(global)
+    let accepted = connect::open(global)
         .await?
         .apply(&change)
         .await
         .map_err(catalog_failure)?;
+    super::warn_of_unconfirmed(&accepted.unconfirmed);
     if global.output == Output::Table {
         output::message(format!(
             "{} the password of {user}",

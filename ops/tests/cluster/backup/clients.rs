@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use ringwood_net::client::{Client, FetchError};
-use ringwood_testing::{Fleet, HANG_TIMEOUT, stderr};
+use ringwood_testing::{Fleet, HANG_TIMEOUT, stderr, unused_address};
 
 #[tokio::test]
 async fn clients_that_wait_through_outages_learn_that_their_cluster_was_replaced() {
@@ -44,4 +44,38 @@ async fn clients_that_wait_through_outages_learn_that_their_cluster_was_replaced
     for error in errors.into_iter().chain(printed) {
         assert!(error.contains("another cluster"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_second_restore_of_a_backup_stops_the_leftover_node_and_refuses_its_clients() {
+    let original = Fleet::start(1, "--logs a --shards 1");
+    original.run("backup create copy");
+    let location = original.dir("copy").display().to_string();
+    let addresses = [(); 3].map(|()| unused_address());
+    let [mut first, mut second] =
+        [(); 2].map(|()| Fleet::restore(&location, &addresses, "--shards 1"));
+    for name in ["n1", "n2", "n3"] {
+        first.serve(name, "");
+    }
+    first.await_health();
+    first.run("log create first");
+    let client = Client::builder().endpoints(addresses.clone());
+    let client = client
+        .request_timeout(Duration::from_secs(2))
+        .connect()
+        .await
+        .unwrap();
+    first.kill("n1");
+    first.kill("n2");
+    second.serve("n1", "");
+    second.serve("n2", "");
+    assert_eq!(first.running.get_mut("n3").unwrap().await_exit(), Some(5));
+    second.serve("n3", "");
+    second.await_health();
+    second.feed("append a", "new\n");
+    let mut tail = client.tail("a", 0);
+    let (read, deleted) = tokio::join!(tail.next(), client.delete_logs(["a"]));
+    assert_eq!(read.unwrap_err(), FetchError::OtherCluster);
+    assert!(deleted.unwrap_err().to_string().contains("another cluster"));
+    assert_eq!(second.run("read a"), "new\n");
 }

@@ -82,7 +82,8 @@ fn advance(
     Ok(0..start)
 }
 
-/// Reads each log in turn, and now and then again from its start. Only epochs tell it of a restore.
+/// Reads each log in turn, and now and then again from its start. Only epochs tell it of a restore or a
+/// recreated topic.
 pub(super) fn consume(world: &World, mut rng: Rng) {
     let mut broker = Connection::new(world, rng.usize(..3));
     let (mut positions, mut known_era) = ([0; LOGS.len()], Era::default());
@@ -90,7 +91,11 @@ pub(super) fn consume(world: &World, mut rng: Rng) {
     let mut step = |at: usize, size, rewinds: bool| {
         world.persist("a fetch", |era| {
             if std::mem::replace(&mut known_era, era).recreations != era.recreations {
-                positions.fill(0);
+                // A consumer without an epoch cannot notice, and below level 4 none can.
+                let lost = positions.iter_mut().zip(epochs);
+                for (position, _) in lost.filter(|it| it.1 < 0 || world.mix.upgrade.is_some()) {
+                    *position = 0;
+                }
             }
             let (log, from) = (LOGS[at], if rewinds { 0 } else { positions[at] });
             if from == 0 {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use kafka_protocol::messages::MetadataRequest;
+use ringwood_testing::file_system::Frozen;
 use ringwood_testing::kafka::Raw;
 use ringwood_testing::{
     HANG_TIMEOUT, current, eventually, feed, json, stderr, tempdir, unused_address,
@@ -33,6 +34,7 @@ enum Fault {
     Killed(String),
     Paused(String),
     Filled(Vec<PathBuf>),
+    Hung(Frozen),
     Archive(Outage),
 }
 
@@ -223,6 +225,10 @@ impl<'a> Operator<'a> {
                 fleet.signal(&name, Signal::STOP);
                 Some(Fault::Paused(name))
             }
+            6 if !self.cluster.nodes.disks.is_empty() && self.old_nodes.is_empty() => {
+                self.world.note("hang a disk");
+                (self.rng.choice(&self.cluster.nodes.disks)).map(|it| Fault::Hung(it.freeze()))
+            }
             5..7 if !self.cluster.nodes.disks.is_empty() => {
                 let count = self.rng.usize(1..=3);
                 self.world.note(format_args!("fill {count} disks"));
@@ -246,6 +252,7 @@ impl<'a> Operator<'a> {
         self.world.note("end the fault");
         match fault {
             Fault::Archive(outage) => drop(outage),
+            Fault::Hung(disk) => drop(disk),
             Fault::Killed(name) => self.serve(&name),
             Fault::Paused(name) => self.cluster.fleet().signal(&name, Signal::CONT),
             Fault::Filled(files) => files
@@ -582,6 +589,7 @@ impl<'a> Operator<'a> {
 
 impl Drop for Operator<'_> {
     fn drop(&mut self) {
+        self.fault.take_if(|it| matches!(it, Fault::Hung(_)));
         // A running backup ends with its cluster.
         self.cluster.fleet().running.clear();
     }

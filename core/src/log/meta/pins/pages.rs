@@ -9,8 +9,8 @@
 //! ```
 
 use super::{
-    PIN_COUNT_AT, PIN_SIZE, PINS_FILE_SIZE, Pin, Pins, PinsDamaged, SEQUENCE_AT, SectorKind, Start,
-    pin_at, put_pin, put_u32, put_u64, u32_at, u64_at,
+    ACCESS_REVISION_AT, PIN_COUNT_AT, PIN_SIZE, PINS_FILE_SIZE, Pin, Pins, PinsDamaged,
+    SEQUENCE_AT, SectorKind, Start, pin_at, put_pin, put_u32, put_u64, u32_at, u64_at,
 };
 use crate::id::{GroupId, Lsn, NodeId};
 use crate::limits::{SECTOR_SIZE, START_COUNT_MAX, VOTER_COUNT_MAX};
@@ -44,6 +44,8 @@ pub struct PinsFile {
     /// The shard's founding logs, which the first page identifies by position.
     founding: Vec<GroupId>,
     pages: Vec<Page>,
+    /// Part of the first page. It is 0 below feature level 4.
+    access_revision: u64,
     /// The page and sector being written, and their sequence number.
     writing: Option<(usize, usize, u64)>,
 }
@@ -66,7 +68,10 @@ impl PinsFile {
             stored[sector] = content.sequence;
             pages.push(Page { content, stored });
         }
+        let newest = pages[0].stored.iter().position(|it| *it > 0);
         Ok(Self {
+            access_revision: newest
+                .map_or(0, |at| u64_at(file, at * SECTOR_SIZE + ACCESS_REVISION_AT)),
             node_tag,
             founding,
             pages,
@@ -86,6 +91,15 @@ impl PinsFile {
             page.beginnings.insert(0, beginning);
             page.beginnings.truncate(START_COUNT_MAX);
         })
+    }
+
+    pub(crate) fn access_revision(&self) -> u64 {
+        self.access_revision
+    }
+
+    pub(crate) fn set_access_revision(&mut self, revision: u64) -> Change {
+        self.access_revision = revision;
+        self.edit(0, |_| ())
     }
 
     /// The pins of all pages.
@@ -198,7 +212,12 @@ impl PinsFile {
         let sector = usize::from(stored[0] > stored[1]);
         self.writing = Some((at, sector, content.sequence));
         let bytes = match at {
-            0 => content.encode(self.node_tag),
+            0 => {
+                let mut bytes = content.encode(self.node_tag);
+                put_u64(&mut bytes, ACCESS_REVISION_AT, self.access_revision);
+                super::KIND.seal(&mut bytes, self.node_tag);
+                bytes
+            }
             _ => encode(content, self.node_tag),
         };
         Some(((at * PINS_FILE_SIZE + sector * SECTOR_SIZE) as u64, bytes))

@@ -74,6 +74,44 @@ impl Broker {
         })
     }
 
+    /// Drops the offsets that were meant for a deleted topic of the same name, as if they had arrived just before
+    /// its deletion. Their leader epoch shows that, or else the partitions that their member holds.
+    ///
+    /// Some clients send epoch 0 for none, so epochs below `lowest_epoch` show nothing.
+    pub(in crate::group) fn drop_outdated(
+        &self,
+        groups: &Groups,
+        caller: &Caller,
+        lowest_epoch: i32,
+        mut commits: BTreeMap<Partition, Committed>,
+    ) -> BTreeMap<Partition, Committed> {
+        let topology = self.topology();
+        let member = (groups.by_name.get(&caller.group)).and_then(|it| {
+            it.membership
+                .consumers
+                .as_ref()?
+                .members
+                .get(&caller.member)
+        });
+        commits.retain(|partition, it| {
+            let first_epoch = topology.logs.get(&it.log).map_or(0, |log| log.first_epoch);
+            if first_epoch == 0 || it.offset <= 0 {
+                return true;
+            } else if let Some(epoch) = it.leader_epoch.filter(|it| *it >= lowest_epoch) {
+                return epoch >= first_epoch;
+            }
+            let topic = self.client.log_id(&log_name(&partition.topic, 0));
+            let held = || {
+                member
+                    .iter()
+                    .flat_map(|it| it.owned())
+                    .filter(|it| it.1 == partition.index)
+            };
+            held().any(|it| Some(it.0) == topic) || !held().any(|it| topology.is_deleted(it.0))
+        });
+        commits
+    }
+
     /// Passes the valid offsets to `commit`, and returns a result for each partition.
     pub(in crate::group) async fn commit_with(
         &self,
@@ -113,7 +151,10 @@ impl Broker {
         topics: ByPartition<Commit>,
     ) -> OffsetCommitResponse {
         let commit = async |commits| {
-            let commit = |it: &mut Groups| it.commit(&owner(user), caller, commits, Instant::now());
+            let commit = |it: &mut Groups| {
+                let commits = self.drop_outdated(it, caller, (version < 8).into(), commits);
+                it.commit(&owner(user), caller, commits, Instant::now())
+            };
             match self.coordinator.with(commit).await {
                 Err(Code::GroupIdNotFound | Code::StaleMemberEpoch) if version < 9 => {
                     Err(Code::IllegalGeneration)

@@ -11,7 +11,7 @@ use kafka_protocol::messages::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
 };
 use ringwood_core::id::GroupId;
-use ringwood_core::topology::era_of;
+use ringwood_core::topology::{Topology, era_of};
 use ringwood_net::client::OpenTransaction;
 use tokio::time::{sleep, timeout};
 
@@ -99,13 +99,34 @@ impl Broker {
         tokio::join!(self.serve_operators(), self.abort_orphans());
     }
 
-    /// A recovery can take a transaction's marker from a partition, or the transaction from the coordinator.
-    /// Its records may be incomplete too, so it is aborted there.
+    /// A recovery or an accepted loss can take a transaction's marker from a partition, or the transaction from
+    /// the coordinator. Its records may be incomplete too, so it is aborted there.
     async fn abort_orphans(&self) {
-        let topology = self.topology();
-        if era_of(topology.revision) == 0 {
-            return;
+        let losses = |topology: &Topology| {
+            let cuts = topology.logs.values().flat_map(|it| &it.restores);
+            (
+                era_of(topology.revision),
+                cuts.filter(|it| it.term > 0).count(),
+            )
+        };
+        let mut updates = self.topology.clone();
+        loop {
+            let topology = self.topology();
+            let known = losses(&topology);
+            let check = async {
+                if known != (0, 0) {
+                    self.abort_all_orphans(&topology).await;
+                }
+                std::future::pending().await
+            };
+            tokio::select! {
+                () = check => {}
+                Ok(_) = updates.wait_for(|it| losses(it) != known) => {}
+            }
         }
+    }
+
+    async fn abort_all_orphans(&self, topology: &Topology) {
         let partitions = topology.logs.iter();
         let mut unchecked =
             Vec::from_iter(partitions.filter(|it| partition_of(&it.1.name).is_some()));

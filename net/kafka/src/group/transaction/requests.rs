@@ -1,6 +1,6 @@
 //! Answers the requests of transactional producers, within the user's grants.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use kafka_protocol::messages::add_partitions_to_txn_response::{
@@ -214,6 +214,7 @@ impl Broker {
                 if version >= KIP_890_VERSION {
                     it.add_to_transaction(sender, None, &BTreeSet::new(), now())?;
                 }
+                let commits = self.drop_outdated(it, caller, 1, BTreeMap::clone(&commits));
                 it.add_transaction_offsets(sender, caller, &commits, now())
             };
             match self.coordinator.transact(&sender.id, add).await {

@@ -45,6 +45,7 @@ pub(super) struct Scrape {
     pub(super) consumers: Option<Lags>,
     pub(super) compaction: Compaction,
     pub(super) last_backup: u64,
+    pub(super) lacks_revocations: bool,
     pub(super) kafka: Option<Arc<Counters>>,
     pub(super) certificates: Option<Expiries>,
 }
@@ -229,6 +230,7 @@ impl Scrape {
 
     fn upkeep(&self, out: &mut Writer<'_>) -> fmt::Result {
         out.gauge("last_backup_time_seconds", "When the cluster's last complete backup read the logs' ends, in Unix time; 0 if there is none.", self.last_backup)?;
+        out.gauge("access_outdated", "1 while the node withholds records from users, because it lacks a change of rights that a peer knows.", u64::from(self.lacks_revocations))?;
         let Compaction { backlogs, failure_count, failing } = &self.compaction;
         let total: u64 = backlogs.iter().map(|it| it.1).sum();
         out.gauge("compaction_backlog_records", "Records that compaction has yet to cover in the logs led here.", total)?;
@@ -446,6 +448,7 @@ mod tests {
                 ..Compaction::default()
             },
             last_backup: 0,
+            lacks_revocations: false,
         };
         let requests = &scrape.kafka.as_ref().unwrap().requests;
         (0..10_000).for_each(|it| requests.record(it / 100, it % 100, Default::default()));

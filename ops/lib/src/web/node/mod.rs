@@ -218,6 +218,7 @@ async fn metrics(
         compaction: context.observer.compaction(),
         last_backup: context.observer.last_backup(),
         kafka: context.kafka.clone(),
+        lacks_revocations: context.security.lacks_revocations(),
         certificates: context.security.expiries(),
     };
     Ok((

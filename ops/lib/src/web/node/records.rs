@@ -96,6 +96,10 @@ pub(super) async fn page(
         let _ = client.refresh().await;
     }
     let read = timeout(READ_TIMEOUT, read(&client, &selection)).await;
+    if !context.security.await_revocations(&principal).await {
+        return Err(unavailable("the node is catching up with the catalog"));
+    }
+    context.require(&principal, Resource::Log, log)?;
     match read.unwrap_or(Err(FetchError::TimedOut)) {
         Ok(page) => Ok(Json(page)),
         Err(FetchError::UnknownLog) => Err(not_found("log", log)),

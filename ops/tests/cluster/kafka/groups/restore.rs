@@ -1,4 +1,4 @@
-//! Clients that outlive a restore or a recovery.
+//! Clients that outlive a restore, a recovery or their topic.
 
 use std::time::{Duration, SystemTime};
 
@@ -8,7 +8,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
 };
 use kafka_protocol::messages::{MetadataRequest, OffsetForLeaderEpochRequest};
 use kafka_protocol::records::Record;
-use ringwood_testing::kafka::member::{Member, result};
+use ringwood_testing::kafka::member::{Member, join, result};
 use ringwood_testing::kafka::{Raw, fetch, record, records, text};
 use ringwood_testing::{Fleet, eventually, tempdir, unused_address};
 
@@ -161,4 +161,28 @@ fn a_producer_skips_the_batches_that_a_recovery_has_lost() {
     let outcomes = [2, 2, 4, 3].map(|it| produce(&brokers, "n1", it));
     let gap = Err(Code::UnknownProducerId);
     assert_eq!(outcomes, [Ok(1), Ok(1), gap, Ok(2)]);
+}
+
+#[test]
+fn consumers_of_a_deleted_topic_start_again_and_their_commits_do_not_count() {
+    let brokers = Brokers::start(1, "");
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 1, 1, &[]);
+    let [mut member, mut alone] = ["g", "h"].map(|it| Member::new(brokers.connect("n1"), it, None));
+    (member.id, member.generation) = (text("m"), member.raw.call(1, &join("m")).member_epoch);
+    for _ in 0..2 {
+        let old = leader_epoch(&brokers);
+        brokers.fleet.run("topic delete t --yes");
+        raw.create("t", 1, 1, &[]);
+        raw.produce("t", 0, record("new"));
+        assert_eq!(read(&mut raw, old), Err(Code::FencedLeaderEpoch));
+        assert_eq!(end_of(&mut raw, 4, old), (0, 0));
+    }
+    // Version 5 has no epoch.
+    for (version, offsets) in [(8, &[][..]), (5, &["t=1"])] {
+        alone.commit(version, "t", 1).unwrap();
+        assert_eq!(alone.offsets(), offsets);
+    }
+    member.commit(5, "t", 1).unwrap();
+    assert_eq!(member.offsets(), [""; 0]);
 }

@@ -1,0 +1,93 @@
+//! What shards tell each other of their cluster's identity and of revocations.
+
+use ringwood_core::frame::v2::ClusterState;
+use ringwood_core::id::GroupId;
+use ringwood_core::shard::{Effect, Shape};
+use ringwood_core::topology::Level;
+
+use crate::support::Cluster;
+
+/// A log on three nodes, with its leader and a follower.
+fn start(seed: u64) -> (Cluster, GroupId, usize, usize) {
+    let mut cluster = Cluster::seeded(3, Shape::SMALL, seed);
+    cluster.publish(|it| it.level = Level::V4);
+    let log = cluster.create(&[0, 1, 2]);
+    cluster.fill(log, 0..1);
+    cluster.run(300);
+    let leader = cluster.leader(log);
+    (cluster, log, leader, (leader + 1) % 3)
+}
+
+fn tell(cluster: &mut Cluster, node: usize, identity: u64, access_revision: u64) {
+    let state = ClusterState {
+        identity,
+        access_revision,
+    };
+    cluster.nodes[node].call(|shard, now, effects| shard.learn(now, state, effects));
+}
+
+#[test]
+fn a_node_that_holds_a_record_knows_of_earlier_revocations_even_after_a_crash() {
+    let mut holder_count = 0;
+    for seed in 0..24 {
+        let (mut cluster, log, leader, follower) = start(seed);
+        let size = |it: &Cluster| it.replica(follower, log).unwrap().size;
+        let before = size(&cluster);
+        // The journal is faster than the pins file.
+        cluster.nodes[follower].delay(|it| matches!(it, Effect::StorePins { .. }));
+        tell(&mut cluster, leader, 0, 9);
+        cluster.send_append(leader, log, (77, 0), b"secret");
+        cluster.run(seed as usize % 6);
+        let check = |cluster: &Cluster| {
+            let state = cluster.nodes[follower]
+                .shard
+                .as_ref()
+                .unwrap()
+                .cluster_state();
+            assert!(
+                size(cluster) == before || state.access_revision == 9,
+                "seed {seed}"
+            );
+        };
+        check(&cluster);
+        cluster.crash(follower);
+        cluster.start(follower).unwrap();
+        check(&cluster);
+        holder_count += usize::from(size(&cluster) > before);
+    }
+    assert!((1..24).contains(&holder_count), "{holder_count}");
+}
+
+#[test]
+fn a_peer_that_was_down_learns_of_a_revocation_in_the_handshake() {
+    let (mut cluster, log, leader, follower) = start(1);
+    cluster.crash(follower);
+    tell(&mut cluster, leader, 0, 9);
+    cluster.fill(log, 1..2);
+    cluster.restart(follower);
+    cluster.assert_holds(follower, log, 0..2);
+    let state = cluster.nodes[follower].call(|shard, _, _| shard.cluster_state());
+    assert_eq!(state.access_revision, 9);
+}
+
+#[test]
+fn a_node_of_another_cluster_gets_no_record_and_announces_nothing() {
+    for reconnects in [false, true] {
+        let (mut cluster, log, leader, other) = start(1);
+        let size = |it: &Cluster| it.replica(other, log).unwrap().size;
+        let before = size(&cluster);
+        if reconnects {
+            cluster.crash(other);
+            cluster.start(other).unwrap();
+        }
+        tell(&mut cluster, other, 8, 9);
+        for node in [leader, (other + 1) % 3] {
+            tell(&mut cluster, node, 7, 0);
+        }
+        cluster.fill(log, 1..3);
+        cluster.run(1000);
+        assert_eq!(size(&cluster), before);
+        let state = cluster.nodes[leader].call(|shard, _, _| shard.cluster_state());
+        assert_eq!((state.identity, state.access_revision), (7, 0));
+    }
+}
