@@ -20,8 +20,8 @@ fn add_reader(fleet: &Fleet, user: &str) {
     fleet.run(&format!("user grant {user} read --logs *"));
 }
 
-/// A connection on which a user waits for the first record of the first log.
-fn wait_for_record(fleet: &Fleet, node: &str, user: &str) -> Raw {
+/// A connection on which a user waits for the first record of a log, and that request.
+fn wait_for_record(fleet: &Fleet, node: &str, user: &str, group: u32) -> (Raw, Fetch) {
     let identity = Identity::read(&fleet.dir(node)).unwrap();
     let mut raw = Raw::connect(&fleet.addresses[node], &fleet.load_tls(user), &identity);
     let hello = Hello {
@@ -32,23 +32,20 @@ fn wait_for_record(fleet: &Fleet, node: &str, user: &str) -> Raw {
         ..Hello::default()
     };
     assert!(raw.call(&hello, |it| matches!(it, Message::Welcome(_))));
-    raw.send(&first_record());
-    raw.call(&StatusRequest::default(), |_| ());
-    raw
-}
-
-fn first_record() -> Fetch {
-    Fetch {
-        group: 1,
+    let request = Fetch {
+        group,
         size_max: 1 << 20,
         wait_us: 3_000_000,
         mode: ReadMode::AnyReplica.code(),
         ..Fetch::default()
-    }
+    };
+    raw.send(&request);
+    raw.call(&StatusRequest::default(), |_| ());
+    (raw, request)
 }
 
 /// Repeats the fetch until it gets a record or is refused.
-fn gets_record(mut raw: Raw) -> bool {
+fn gets_record((mut raw, request): (Raw, Fetch)) -> bool {
     let mut result = None;
     eventually("the fetch is decided", || {
         result = raw.receive(|message| match message {
@@ -61,7 +58,7 @@ fn gets_record(mut raw: Raw) -> bool {
             _ => Some(false),
         });
         if result.is_none() {
-            raw.send(&first_record());
+            raw.send(&request);
         }
         result.is_some()
     });
@@ -75,7 +72,7 @@ fn a_revocation_stops_a_waiting_fetch_and_needs_no_disk() {
         add_reader(&fleet, user);
     }
     fleet.run("user grant bob read --cluster");
-    let waiting = ["bob", "carol"].map(|it| wait_for_record(&fleet, "n1", it));
+    let waiting = ["bob", "carol"].map(|it| wait_for_record(&fleet, "n1", it, 1));
     fleet.run("user revoke bob read --logs * --yes");
     fleet.feed("append a", "secret\n");
     assert_eq!(waiting.map(gets_record), [false, true]);
@@ -100,6 +97,13 @@ fn a_node_that_has_missed_a_revocation_withholds_later_records_without_the_catal
     );
     fleet.await_health();
     fleet.await_gossip();
+    // Of these, n1 and n4 can serve one without the others.
+    fleet.run("log create a2 a3 a4 a5 --replicas 3");
+    let is_shared = |group: &u32| {
+        let nodes = fleet.column(&format!("log describe a{group}"), "replicas", "node");
+        nodes.contains(&json!("n1")) && nodes.contains(&json!("n4"))
+    };
+    let group = (2..6).find(is_shared).unwrap();
     fleet.run("log create s-0 t-0 u-0 v-0 --replicas 1");
     fleet.await_health();
     // The other ports of n4 read this topic from n1.
@@ -115,14 +119,14 @@ fn a_node_that_has_missed_a_revocation_withholds_later_records_without_the_catal
             get(&mut web, &page).starts_with("HTTP/1.1 200")
         });
         broker.call(12, &request);
-        (wait_for_record(&fleet, "n4", user), web, broker)
+        (wait_for_record(&fleet, "n4", user, group), web, broker)
     });
     fleet.signal("n4", Signal::STOP);
     let at_n1 = format!("--endpoints {}", fleet.addresses["n1"]);
     // This answers the read of the catalog that n4 has left waiting.
     fleet.run(&format!("user grant carol read --cluster {at_n1}"));
     let deleted = fleet.json(&format!("user delete bob --yes {at_n1}"));
-    for log in ["a".into(), format!("{topic}-0"), "a".into()] {
+    for log in [format!("a{group}"), format!("{topic}-0")] {
         fleet.feed(&format!("append {log} {at_n1}"), "secret\n");
     }
     fleet.kill("n2");

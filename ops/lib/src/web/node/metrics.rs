@@ -379,6 +379,8 @@ mod tests {
             topology: Arc::new(Topology {
                 revision: 1,
                 level: ringwood_core::topology::Level::LATEST,
+                identity: 1,
+                access_revision: 0,
                 shard_count: 16,
                 move_rate_limit: None,
                 archive: Some(<_>::default()),
