@@ -211,6 +211,8 @@ UncommittedFenceIgnored,
     MergeRecordedBeforeSync,
     /// A rebuilt segment is read with the packed writes of the file that it replaced.
     PiecesSurviveReplacement,
+    /// A leader lets records expire by its own clock alone.
+    OneClockExpiresRecords,
 }
 
 #[cfg(feature = "bugs")]

@@ -20,6 +20,8 @@ pub mod archive;
 pub mod catalog;
 pub mod client;
 #[doc(hidden)]
+pub mod clocks;
+#[doc(hidden)]
 pub mod compaction;
 #[cfg_attr(not(api_check), doc(hidden))]
 pub mod frame;

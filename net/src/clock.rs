@@ -1,5 +1,7 @@
 //! The system clocks and the kernel's random generator. `ringwood_core` gets both as arguments.
 
+use std::time::SystemTime;
+
 use ringwood_core::id::{Nanos, UnixSeconds};
 use rustix::io::Errno;
 use rustix::rand::{GetRandomFlags, getrandom};
@@ -16,11 +18,16 @@ pub fn now() -> Nanos {
     Nanos(time.tv_sec.unsigned_abs() * 1_000_000_000 + time.tv_nsec.unsigned_abs())
 }
 
-/// Wall-clock seconds since 1970. The clock can jump, so use it for ages and never for ordering.
+/// Wall-clock seconds since 1970. The clock can be wrong, so nothing is ordered or deleted by it alone.
 #[must_use]
 pub fn date() -> UnixSeconds {
-    let time = clock_gettime(ClockId::Realtime);
-    UnixSeconds(u64::try_from(time.tv_sec).unwrap_or(0))
+    UnixSeconds(date_millis() / 1000)
+}
+
+pub(crate) fn date_millis() -> u64 {
+    SystemTime::UNIX_EPOCH
+        .elapsed()
+        .map_or(0, |it| it.as_millis() as u64)
 }
 
 /// Fills `bytes` from the kernel's generator, waiting for it to be seeded (once, early in boot).

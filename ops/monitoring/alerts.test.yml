@@ -63,6 +63,23 @@ tests:
               description: "See the replica states in the troubleshooting guide."
   - interval: 1m
     input_series:
+      - { series: 'ringwood_clock_offset_seconds{job="ringwood",instance="good"}', values: 60 2+0x19 }
+      - { series: 'ringwood_clock_offset_seconds{job="ringwood",instance="ahead"}', values: 60+0x20 }
+      - { series: 'ringwood_clock_offset_seconds{job="ringwood",instance="behind"}', values: -60+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodClockOffset
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: ahead }
+            exp_annotations:
+              summary: "The clock of ahead differs from its peers'."
+              description: "Check time synchronisation. Retention waits while no majority of clocks agrees."
+          - exp_labels: { severity: warning, job: ringwood, instance: behind }
+            exp_annotations:
+              summary: "The clock of behind differs from its peers'."
+              description: "Check time synchronisation. Retention waits while no majority of clocks agrees."
+  - interval: 1m
+    input_series:
       - { series: 'ringwood_alarms{job="ringwood",instance="good"}', values: 0+0x20 }
       - { series: 'ringwood_alarms{job="ringwood",instance="bad"}', values: 1+0x20 }
     alert_rule_test:

@@ -44,6 +44,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has raised an alarm."
           description: "'ringwood status' shows its text."
+      - alert: RingwoodClockOffset
+        expr: abs(ringwood_clock_offset_seconds) >= 10
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from its peers'."
+          description: "Check time synchronisation. Retention waits while no majority of clocks agrees."
       # Counts two-minute periods with elections, because one failover elects a leader for every log.
       - alert: RingwoodFrequentElections
         expr: count_over_time((sum without (cause) (increase(ringwood_elections_won_total{cause!~"startup|transfer"}[2m])) > 0)[15m:2m]) > 3

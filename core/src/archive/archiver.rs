@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Archived, Builder, Chain, Error, Head, Link, Name, Objects, Writer};
+use crate::clocks::Dates;
 use crate::id::GroupId;
 use crate::topology::{Log, Retention};
 
@@ -26,6 +27,8 @@ pub struct Tier {
     /// See [`era_of`](crate::topology::era_of).
     pub era: u64,
     pub archived: Option<Archived>,
+    /// The time of this state; `None` while the replicas' clocks are unknown.
+    pub dates: Option<Dates>,
     /// The offsets that are only on the disks, and about their bytes.
     pub pending: std::ops::Range<u64>,
     pub pending_size: u64,
@@ -49,7 +52,7 @@ pub enum Offer {
 /// A log on its leader, and its folder in the store.
 #[expect(async_fn_in_trait, reason = "callers know the implementation")]
 pub trait Host: Objects {
-    /// Seconds since 1970.
+    /// Seconds on a monotonic clock.
     fn now(&self) -> u64;
 
     fn random(&self) -> u64;
@@ -79,6 +82,8 @@ pub struct Archiver {
     uploaded: Option<Head>,
     /// The oldest object that had not expired, and the limits then.
     oldest: Option<(Link, Retention)>,
+    /// The newest object's number when one with a date in the future was found, and the time then.
+    seen: Option<(u64, u64)>,
     /// The log's position at the last sweep.
     swept_position: u64,
     /// An object was listed whose number may still be committed.
@@ -100,8 +105,25 @@ impl Tier {
         self.archived.map(|it| it.head.last)
     }
 
+    fn is_future(&self, link: &Link) -> bool {
+        self.dates
+            .is_some_and(|it| it.is_future(link.time.saturating_mul(1000)))
+    }
+
+    /// The [`Link::time`] of the next object. Times ascend, except after one that is known to be wrong.
+    fn next_time(&self) -> Option<u64> {
+        let previous = self.last().filter(|it| !self.is_future(it));
+        Some(
+            self.dates?
+                .latest
+                .div_ceil(1000)
+                .max(previous.map_or(0, |it| it.time)),
+        )
+    }
+
     /// The size limit counts only archived bytes, which are exact.
-    fn has_expired(&self, archived: &Archived, link: &Link, now: u64) -> bool {
+    fn has_expired(&self, archived: &Archived, link: &Link) -> bool {
+        let now = self.dates.map_or(0, |it| it.earliest / 1000);
         let later_size = (archived.head.last.next_position()).saturating_sub(link.next_position());
         // Both times are whole seconds, so the true age may be almost one less.
         link.end <= archived.start
@@ -121,7 +143,7 @@ impl Archiver {
 
     /// Whether a step has work. Call it about once a second.
     pub fn is_due(&mut self, tier: &Tier, now: u64) -> bool {
-        self.wants_upload(tier, now) || self.wants_expiry(tier, now) || self.wants_sweep(tier, now)
+        self.wants_upload(tier, now) || self.wants_expiry(tier) || self.wants_sweep(tier, now)
     }
 
     /// Does the work that is due. One kind that fails does not stop the others.
@@ -133,7 +155,7 @@ impl Archiver {
                 (self.sweep_pause, self.sweep_due) = (0, host.now() + SWEEP_PAUSE_MIN);
             }
         }
-        if let Some(archived) = tier.archived.filter(|_| self.wants_expiry(tier, now)) {
+        if let Some(archived) = tier.archived.filter(|_| self.wants_expiry(tier)) {
             result = result.and(self.expire(host, tier, archived).await);
         }
         if self.wants_sweep(tier, now) {
@@ -155,14 +177,14 @@ impl Archiver {
             return self.uploaded.is_some();
         }
         let waited = now.saturating_sub(*self.waiting_since.get_or_insert(now));
-        self.uploaded.is_some()
-            || tier.is_urgent
+        let is_due = tier.is_urgent
             || tier.pending_size >= self.object_size as u64
-            || waited > (tier.limits().seconds).map_or(WAIT_MAX, |it| WAIT_MAX.min(it / WAIT_PART))
+            || waited > (tier.limits().seconds).map_or(WAIT_MAX, |it| WAIT_MAX.min(it / WAIT_PART));
+        self.uploaded.is_some() || is_due && tier.dates.is_some()
     }
 
     async fn upload<H: Host>(&mut self, host: &H, tier: &Tier) -> Outcome<H> {
-        if self.uploaded.is_none() {
+        if let Some(time) = tier.next_time().filter(|_| self.uploaded.is_none()) {
             host.check_claim().await?;
             let mut writer = match tier.archived {
                 Some(it) => Chain::new(host, it.head, it.start).writer().await?,
@@ -172,7 +194,7 @@ impl Archiver {
             if !host.fill(&mut builder, tier.pending.end).await? {
                 return Ok(());
             }
-            let (bytes, head) = writer.finish(builder, tier.era, host.random(), host.now());
+            let (bytes, head) = writer.finish(builder, tier.era, host.random(), time);
             host.put(&head.last.name(), bytes).await?;
             // A directory may have been unmounted meanwhile.
             host.check_claim().await?;
@@ -184,22 +206,37 @@ impl Archiver {
         Ok(())
     }
 
-    fn wants_expiry(&self, tier: &Tier, now: u64) -> bool {
+    fn wants_expiry(&self, tier: &Tier) -> bool {
         tier.archived.filter(|it| it.size() > 0).is_some_and(|it| {
             self.oldest.is_none_or(|(oldest, limits)| {
                 (oldest.position, limits) != (it.position, tier.limits())
-                    || tier.has_expired(&it, &oldest, now)
+                    || tier.has_expired(&it, &oldest)
+                    || tier.is_future(&oldest)
             })
         })
     }
 
     async fn expire<H: Host>(&mut self, host: &H, tier: &Tier, it: Archived) -> Outcome<H> {
-        let (chain, now, limits) = (
-            Chain::new(host, it.head, it.start),
-            host.now(),
-            tier.limits(),
-        );
-        let oldest = chain.find(|link| !tier.has_expired(&it, link, now)).await?;
+        let (chain, limits) = (Chain::new(host, it.head, it.start), tier.limits());
+        let mut oldest = chain.find(|link| !tier.has_expired(&it, link)).await?;
+        if oldest.is_some_and(|link| tier.is_future(&link)) {
+            // Its records are at least as old as those of any later object, and were there when first seen.
+            let (mut links, mut time) = (chain.all().await?, tier.next_time().unwrap_or(u64::MAX));
+            let (seen_number, seen_at) = *self.seen.get_or_insert((it.head.last.number, time));
+            for link in links.iter_mut().rev() {
+                if link.number <= seen_number {
+                    time = time.min(seen_at);
+                }
+                time = time.min(link.time);
+                if tier.is_future(link) {
+                    link.time = time;
+                }
+            }
+            oldest = links.into_iter().find(|link| !tier.has_expired(&it, link));
+            if oldest.is_none_or(|link| link.number > seen_number) {
+                self.seen = None;
+            }
+        }
         let (start, position) = match oldest {
             Some(link) => (link.first, link.position),
             None => (it.head.last.end, it.head.last.next_position()),

@@ -235,7 +235,7 @@ impl Writer {
             first: builder.offsets.start,
             end: builder.offsets.end,
             index: builder.pieces.last().expect("it has a record").index,
-            time: previous.map_or(time, |it| it.time.max(time)),
+            time,
             position: previous.map_or(0, |it| it.next_position()),
             size: bytes.len() as u32,
             footer_size: footer.len() as u32,

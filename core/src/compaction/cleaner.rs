@@ -122,9 +122,12 @@ impl Cleaner {
             offsets,
         };
         let recent;
-        if let Some(manifest) = self.manifest.take() {
+        self.appended.correct(host.dates());
+        if let Some(mut manifest) = self.manifest.take()
+            && !manifest.correct_times(host.dates())
+        {
             recent = logs.offsets(false).await?;
-            self.appended.add(recent.stable_end, host.now());
+            self.appended.add(recent.stable_end, host.dates().latest);
             if recent.stored.start <= manifest.end
                 && self.plan(&step(&recent), &manifest, false).await? == Work::default()
             {
@@ -174,17 +177,19 @@ impl Cleaner {
             kept.measure(logs, step.host, self.sizes.read).await?;
         }
         let it = &mut kept.manifest;
-        let has_changed = start != it.start
+        let has_changed = it.correct_times(step.host.dates())
+            || start != it.start
             || !was_measured
             || it.first_tombstone.is_some() && it.cleaned.last().0 < it.end;
-        it.cleaned.add(it.end, step.host.now());
+        it.cleaned.add(it.end, step.host.dates().latest);
         let own = std::mem::take(&mut self.appended);
         for (offset, time) in it.appended.0.iter().chain(&own.0) {
             if *offset <= stored.end {
                 self.appended.add(*offset, *time);
             }
         }
-        self.appended.add(step.offsets.stable_end, step.host.now());
+        self.appended
+            .add(step.offsets.stable_end, step.host.dates().latest);
         Ok(has_changed)
     }
 
@@ -198,7 +203,7 @@ impl Cleaner {
         let (logs, host, sizes) = (step.logs, step.host, self.sizes);
         if let Some(it) = self.shortage
             && it.policy == *step.policy
-            && host.now().saturating_sub(it.since) < NO_ROOM_PAUSE_MS
+            && host.dates().earliest.abs_diff(it.since) < NO_ROOM_PAUSE_MS
             && it.needed > host.room().await
         {
             return Err(Error::NoRoom(it.needed));
@@ -214,7 +219,7 @@ impl Cleaner {
             Err(Error::NoRoom(needed)) => Some(Shortage {
                 needed,
                 policy: *step.policy,
-                since: host.now(),
+                since: host.dates().earliest,
             }),
             _ => None,
         };
@@ -248,7 +253,7 @@ impl Cleaner {
         manifest: &Manifest,
         has_unfinished_run: bool,
     ) -> Result<Work, Error<L::Cause>> {
-        let (policy, now) = (step.policy, step.host.now());
+        let (policy, now) = (step.policy, step.host.dates().latest);
         let settings = &policy.compaction;
         let start = self.retained_from(step, manifest).await?;
         let mut work = Work {
@@ -286,8 +291,8 @@ impl Cleaner {
         step: &Step<'_, L, impl Host>,
         it: &Manifest,
     ) -> Result<u64, Error<L::Cause>> {
-        let by_age =
-            (step.policy.age_max()).map(|age| self.appended.older_than(age, step.host.now()));
+        let by_age = (step.policy.age_max())
+            .map(|age| self.appended.older_than(age, step.host.dates().earliest));
         let mut start = by_age.unwrap_or(0);
         if let Some(limit) = step.policy.retention.bytes.filter(|_| it.chunk_count > 0) {
             let (offsets, is_enough) = (it.end..step.offsets.stored.end, |size| size >= limit);
@@ -307,7 +312,7 @@ impl Cleaner {
     }
 
     fn goal<L>(&self, step: &Step<'_, L, impl Host>, manifest: &Manifest) -> Goal {
-        let (settings, now) = (&step.policy.compaction, step.host.now());
+        let (settings, now) = (&step.policy.compaction, step.host.dates().earliest);
         let (lag_min_ms, tombstone_ms) = (
             settings.lag_min_ms.unwrap_or(0),
             settings.tombstone_millis(),
@@ -331,7 +336,7 @@ impl Cleaner {
         manifest: &Manifest,
         goal: &Goal,
     ) -> Result<bool, Error<L::Cause>> {
-        let (policy, now) = (step.policy, step.host.now());
+        let (policy, now) = (step.policy, step.host.dates().earliest);
         if (manifest.first_tombstone).is_some_and(|it| it < goal.tombstone_end)
             && now.saturating_sub(manifest.cleaned.last().1) >= goal.tombstone_ms / PURGE_COUNT
         {

@@ -6,6 +6,7 @@ use super::entry::{Entry, RECORD_COUNT};
 use super::marks::Marks;
 use super::{Error, Logs};
 use crate::client::{Message, StoredMessage};
+use crate::clocks::Dates;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Manifest {
@@ -207,6 +208,11 @@ impl Manifest {
         Some(chunks)
             .filter(|it| !it.is_empty())
             .ok_or(Error::Malformed)
+    }
+
+    /// See [`Marks::correct`].
+    pub(super) fn correct_times(&mut self, dates: Dates) -> bool {
+        self.appended.correct(dates) | self.cleaned.correct(dates)
     }
 
     /// Frees what a committed manifest has replaced. This is safe at any later time, because `end`

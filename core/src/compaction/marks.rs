@@ -1,5 +1,7 @@
 //! When a log reached which offset.
 
+use crate::clocks::Dates;
+
 /// Marks in one list. Over ten years of activity, their times are then about a tenth of their age apart.
 pub(super) const COUNT_MAX: usize = 256;
 
@@ -26,6 +28,17 @@ impl Marks {
             let least = (1..COUNT_MAX).min_by_key(error).expect("the list is full");
             self.0.remove(least);
         }
+    }
+
+    /// Moves times that are in the future to the present. Returns whether there were any.
+    pub(super) fn correct(&mut self, dates: Dates) -> bool {
+        let is_wrong = dates.is_future(self.last().1);
+        if is_wrong {
+            self.0
+                .iter_mut()
+                .for_each(|(_, time)| *time = dates.latest.min(*time));
+        }
+        is_wrong
     }
 
     pub(super) fn last(&self) -> (u64, u64) {

@@ -38,6 +38,7 @@ pub use self::cleaner::{Cleaner, Policy};
 pub use self::reader::{Kept, View, find_time, read, start, trim};
 pub use self::restore::Restoration;
 use crate::client::StoredMessage;
+use crate::clocks::Dates;
 
 /// Why a procedure stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,8 +102,8 @@ pub trait Logs {
 /// The node on which a cleaner runs.
 #[expect(async_fn_in_trait, reason = "callers know the implementation")]
 pub trait Host {
-    /// Wall-clock milliseconds since 1970.
-    fn now(&self) -> u64;
+    /// The time according to the log's replicas.
+    fn dates(&self) -> Dates;
 
     /// The bytes that the kept log may still take, on this node and on a majority of its replicas.
     async fn room(&self) -> u64;

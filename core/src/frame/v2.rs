@@ -7,6 +7,7 @@
 
 pub mod append;
 pub mod batch;
+mod clock;
 mod control;
 pub mod fetch;
 mod gossip;
@@ -19,6 +20,8 @@ use rkyv::ser::allocator::Arena;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
+pub(crate) use self::clock::AGED_COUNT_MAX;
+pub use self::clock::{Aged, ClockReport};
 pub use self::control::{
     CALL_REPLY_SIZE_MAX, CALL_SIZE_MAX, Call, CallReply, Changed, MetadataRequest,
 };
@@ -197,6 +200,7 @@ messages! {
     CallReply = 74, Gate::Any, FRAME_BODY_SIZE_MAX;
     Probe = 75, Gate::Lane(Lane::Data | Lane::Bulk), size_of::<ArchivedProbe>() + 8 * TROUBLED_COUNT_MAX;
     Terms = 76, Gate::Lane(Lane::Control), size_of::<ArchivedTerms>() + size_of::<ArchivedGroupTerm>() * GROUP_COUNT_MAX;
+    ClockReport = 77, Gate::Lane(Lane::Control), size_of::<clock::ArchivedClockReport>() + size_of::<clock::ArchivedAged>() * AGED_COUNT_MAX;
 }
 
 impl Message {
@@ -291,6 +295,20 @@ mod tests {
             (
                 Message::Terms(Terms { terms }),
                 "0100000000000000 02000000 00000000 f0ffffff 01000000 0000000000000000",
+            ),
+            (
+                Message::ClockReport(ClockReport {
+                    time: 4,
+                    sent_at: 5,
+                    echo: 6,
+                    aged: vec![Aged {
+                        end: 1,
+                        seconds: 2,
+                        group: 3,
+                    }],
+                }),
+                "0100000000000000 0200000000000000 03000000 00000000 0400000000000000 \
+                 0500000000000000 0600000000000000 d0ffffff 01000000 0000000000000000",
             ),
             (
                 Message::Probe(Probe {

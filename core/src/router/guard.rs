@@ -367,6 +367,7 @@ fn need_of_v2(message: &v2::Message) -> Need<'static> {
         Message::Expect(_)
         | Message::Settings(_)
         | Message::KeepLeader(_)
+        | Message::ClockReport(_)
         | Message::Accept(_)
         | Message::Members(_)
         | Message::Addresses(_)

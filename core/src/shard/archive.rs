@@ -16,11 +16,15 @@ impl Shard {
             (group.log().tiering.has_been_on() && group.is_established()).then(|| {
                 let archived = group.archived().copied();
                 let from = archived.map_or(group.start().0, |it| it.end());
+                let (cx, members) = (&self.cx, group.raft().membership());
                 Tier {
                     group: group.id(),
                     log: group.log().clone(),
                     era: era_of(self.cx.topology.revision),
                     archived,
+                    dates: cx
+                        .time()
+                        .and_then(|own| cx.clocks.dates_in(cx.now, cx.config.me, own, members)),
                     pending: from..group.end_offset().0,
                     pending_size: group.unarchived_size(),
                     is_urgent: self.requests.wanted_local_start(slot).0 > from,

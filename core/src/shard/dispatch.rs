@@ -70,7 +70,10 @@ impl Shard {
                 self.peers.liveness.on_refusal(self.cx.now, peer, why)
             }
             Input::PeerLost(peer) => self.peers.liveness.on_connected(peer, false),
-            Input::PeerConnected(peer) => self.replication().on_peer_connected(peer),
+            Input::PeerConnected(peer) => {
+                self.replication().on_peer_connected(peer);
+                self.peers().report_clock(peer, Vec::new());
+            }
             Input::PeerRefused(peer) => self.replication().on_peer_refused(peer),
             Input::Stored(write) => self.on_stored(write),
             Input::PinsStored => self.peers.on_pins_stored(),
@@ -88,7 +91,7 @@ impl Shard {
                 }
             }
             Input::Loaded { load, bytes } => self.reader().on_loaded(load, &ReadBuffer::of(bytes)),
-            Input::Date(date) => self.cx.date = date,
+            Input::Date(date) => (self.cx.date, self.cx.dated_at) = (date, self.cx.now),
             Input::Stop => {
                 self.shutdown = self.shutdown.max(Shutdown::Draining);
                 self.requests.stop();
@@ -109,6 +112,16 @@ impl Shard {
             v2::Message::Terms(terms) => {
                 if let Some(from) = self.peer(connection) {
                     self.replication().on_terms(from, terms);
+                }
+            }
+            v2::Message::ClockReport(report) => {
+                if let Some(from) = self.peer(connection) {
+                    self.peers().on_clock_report(from, report);
+                    if self.peers.is_pinned(from) {
+                        self.requests
+                            .votes
+                            .on_report(self.cx.now, from, &report.aged);
+                    }
                 }
             }
             v2::Message::KeepLeader(keep) if self.peer(connection).is_some() => {

@@ -67,6 +67,7 @@ pub use storage::JournalLink;
 
 use bytes::Bytes;
 
+use crate::clocks::Clocks;
 use crate::frame::client::FetchReply;
 use crate::frame::code::RefusedReason;
 use crate::frame::message::Body;
@@ -263,6 +264,12 @@ impl Shard {
     #[doc(hidden)]
     pub fn take_leadership(&mut self) -> Option<(GroupId, (Term, bool))> {
         self.replicas.leadership.pop_first()
+    }
+
+    /// The readings of the peers' clocks, about once a second.
+    #[doc(hidden)]
+    pub fn take_clocks(&mut self) -> Option<Clocks> {
+        std::mem::take(&mut self.peers.has_clock_news).then(|| self.cx.clocks.clone())
     }
 
     /// The frame kinds that an accepted connection may send; `None` if it was refused.

@@ -52,6 +52,8 @@ pub struct Observation {
     pub corruptions_found: u64,
     /// Corrupt ranges repaired.
     pub corruptions_repaired: u64,
+    /// How far this node's clock is ahead of most peers'; negative if it is behind.
+    pub clock_offset_ms: i64,
     /// Problems that need an operator.
     pub alarms: Vec<String>,
 }
@@ -144,6 +146,7 @@ impl Shard {
             scrub_passes: repair.scrub_passes,
             corruptions_found: repair.damage_found,
             corruptions_repaired: repair.damage_healed,
+            clock_offset_ms: self.cx.clock_offset(),
             alarms,
         }
     }

@@ -106,6 +106,7 @@ impl Shard {
         self.repair().corruption_alarms(&mut alarms);
         self.replication().disk_alarms(&mut alarms);
         self.peers().peer_alarms(&mut alarms);
+        alarms.extend(self.peers().clock_alarm());
         alarms
     }
 

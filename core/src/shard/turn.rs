@@ -84,7 +84,9 @@ impl Shard {
         }
         self.route_events();
         borrow!(self, Storage).advance_write_queue(&self.repair);
-        self.requests().maybe_retain();
+        if let Some(aged) = self.requests().maybe_retain() {
+            self.peers().report_clocks(aged);
+        }
     }
 
     fn advance_shutdown(&mut self) {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::client::{AppendReply, FetchReply};
 use ringwood_core::frame::code::{FetchOutcome, Outcome, ReadMode};
-use ringwood_core::id::{ConnectionId, GroupId, Nanos};
+use ringwood_core::id::{ConnectionId, GroupId, Nanos, UnixSeconds};
 use ringwood_core::log::block::blocks;
 use ringwood_core::placement::Placement;
 use ringwood_core::shard::{Input, OpenError, Shard};
@@ -157,6 +157,13 @@ impl Cluster {
     }
 
     fn turn(&mut self, node: usize) {
+        if let Some(error) = self.nodes[node].clock_error {
+            let right = 1_800_000_000 + self.now.0 / 1_000_000_000;
+            self.step(
+                node,
+                Input::Date(UnixSeconds(right.saturating_add_signed(error))),
+            );
+        }
         for peer in (0..self.nodes.len()).filter(|peer| *peer != node) {
             let are_open = self.nodes[node].is_open() && self.nodes[peer].is_open();
             if are_open && self.inbound_only != Some(node) && self.links.insert((node, peer)) {

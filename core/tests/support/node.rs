@@ -51,6 +51,8 @@ pub(crate) struct Node {
     /// `None` while the node is stopped.
     pub(crate) shard: Option<Shard>,
     pub(crate) now: Nanos,
+    /// The seconds by which its wall clock is ahead in a cluster. With `None` it has no wall clock.
+    pub(crate) clock_error: Option<i64>,
     pub(crate) disk: Disk,
     is_delayed: Box<dyn FnMut(&Effect) -> bool>,
     /// Delayed disk operations, oldest first. A crash loses them.
@@ -110,6 +112,7 @@ impl Node {
             link_share: None,
             shard: None,
             now: Nanos(0),
+            clock_error: None,
             disk,
             is_delayed: Box::new(|_| false),
             pending: VecDeque::new(),

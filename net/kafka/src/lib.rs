@@ -82,6 +82,7 @@ use ringwood_core::shard::observe::INFO_LABEL;
 use ringwood_core::topology::Topology;
 use ringwood_net::client::Client;
 use ringwood_net::node::Notifier;
+use ringwood_net::node::observe::NodeClocks;
 use ringwood_net::security::Security;
 use ringwood_net::{LeadershipWatch, Node};
 use tokio::sync::{mpsc, watch};
@@ -244,6 +245,7 @@ struct Common {
     topology: watch::Receiver<Arc<Topology>>,
     racks: watch::Receiver<BTreeMap<NodeId, String>>,
     leadership: LeadershipWatch,
+    clocks: NodeClocks,
     notifier: Notifier,
     /// The causes that were logged recently, and when.
     reported: Mutex<BTreeMap<String, Instant>>,
@@ -491,6 +493,7 @@ impl ListenerBuilder {
             topology: node.watch_topology(),
             racks: node.watch_racks(),
             leadership: node.watch_leadership(),
+            clocks: node.clocks(),
             notifier: node.notifier(),
             reported: Mutex::default(),
             memory,

@@ -36,6 +36,10 @@ struct Leader {
     tier: Tier,
 }
 
+fn seconds_since_boot() -> u64 {
+    clock::now().0 / 1_000_000_000
+}
+
 impl Service {
     /// Never ends.
     pub(super) async fn run_archivers(self: &Rc<Self>) {
@@ -62,13 +66,13 @@ impl Service {
             // The log that has waited longest goes first, and smaller ones do not overtake it.
             tiers.sort_by_cached_key(|it| idle.get(&it.group).map(|(_, at)| *at));
             let (mut earlier, now) = (std::mem::take(&mut idle), Instant::now());
-            let (mut has_room, date) = (self.claimed.get().is_some(), clock::date().0);
+            let (mut has_room, seconds) = (self.claimed.get().is_some(), seconds_since_boot());
             tiers.retain(|it| !running.contains_key(&it.group));
             for tier in tiers {
                 let (group, new) = (tier.group, || (Archiver::new(OBJECT_SIZE), now));
                 let (mut archiver, at) = earlier.remove(&group).unwrap_or_else(new);
                 let size = tier.pending_size.min(LARGE_BODY_SIZE_MAX as u64);
-                let is_due = archiver.is_due(&tier, date) && at <= now;
+                let is_due = archiver.is_due(&tier, seconds) && at <= now;
                 has_room &= !is_due
                     || running.len() < STEP_COUNT_MAX
                         && running.values().sum::<u64>() + size <= UPLOADS_SIZE_MAX;
@@ -127,7 +131,7 @@ impl Objects for Leader {
 
 impl Host for Leader {
     fn now(&self) -> u64 {
-        clock::date().0
+        seconds_since_boot()
     }
 
     fn random(&self) -> u64 {

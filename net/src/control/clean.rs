@@ -8,11 +8,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_util::future::join_all;
+use ringwood_core::clocks::Dates;
 use ringwood_core::compaction::{Cleaner, Error, Host, Logs, Policy};
-use ringwood_core::id::{GroupId, NodeId};
+use ringwood_core::id::{GroupId, Nanos, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Control, Shared, TIMEOUT};
@@ -77,6 +78,8 @@ struct Node<'a> {
     dir: &'a Path,
     client: &'a Client,
     voters: &'a [NodeId],
+    /// The time when the step began, also on the monotonic clock.
+    began: (Dates, Nanos),
     /// The free bytes that a majority of them has, and when they said so.
     quorum_room: Cell<Option<(u64, Instant)>>,
     working_since: Cell<Instant>,
@@ -169,7 +172,12 @@ impl Cleaners {
                 {
                     continue;
                 }
+                let now = clock::now();
+                let Some(dates) = self.shared.clocks.dates(&log.voters) else {
+                    continue;
+                };
                 let node = Node {
+                    began: (dates, now),
                     dir: &self.dir,
                     client,
                     voters: &log.voters,
@@ -249,9 +257,9 @@ impl Node<'_> {
 }
 
 impl Host for Node<'_> {
-    fn now(&self) -> u64 {
-        let since_1970 = SystemTime::UNIX_EPOCH.elapsed();
-        since_1970.map_or(0, |it| it.as_millis() as u64)
+    fn dates(&self) -> Dates {
+        let (dates, at) = self.began;
+        dates.after(clock::now().since(at))
     }
 
     async fn room(&self) -> u64 {

@@ -12,10 +12,12 @@
 //! | `lead` | what only the catalog's leader does: snapshots, lease expiry, replacing dead nodes |
 //! | `archive` | starts the thread of tiered storage |
 //! | `clean` | starts the thread that compacts logs |
+//! | `clocks` | the peers' clocks, for threads that let something expire |
 //! | `requests`, `survey`, `disks` | answers clients, and asks other nodes how they are |
 
 mod archive;
 mod clean;
+mod clocks;
 mod disks;
 mod follow;
 mod lead;
@@ -49,6 +51,7 @@ use tokio::task::{LocalSet, spawn_local};
 use tokio::time::Instant;
 
 pub use self::clean::Compaction;
+pub use self::clocks::NodeClocks;
 use self::leadership::Leaderships;
 use crate::client::{Client, loopback};
 use crate::clock;
@@ -92,6 +95,7 @@ pub(crate) struct Shared {
     pub(crate) published: watch::Sender<Arc<Topology>>,
     pub(crate) racks: watch::Sender<BTreeMap<NodeId, String>>,
     pub(crate) leaderships: Leaderships,
+    pub(crate) clocks: NodeClocks,
     /// The shards bound the calls that are unanswered.
     pub(crate) listener: Mutex<Option<mpsc::UnboundedSender<ListenerCall>>>,
     pub(crate) archive_metrics: Arc<Mutex<crate::archive::Metrics>>,
@@ -178,6 +182,7 @@ impl ControlThread {
             published: watch::Sender::new(Arc::new(setup.addresses.apply(&catalog))),
             racks: watch::Sender::new(catalog.racks()),
             leaderships: Leaderships::default(),
+            clocks: NodeClocks::new(setup.identity.node),
             listener: Mutex::default(),
             archive_metrics: Arc::default(),
             is_cleaning_paused: AtomicBool::new(false),
@@ -261,6 +266,10 @@ impl Control {
                         None => (self.setup.shards)
                             .command(shard, Command::ColdRead(read, ColdResult::Unavailable)),
                     }
+                    continue;
+                }
+                ShardEvent::Clocks(clocks) => {
+                    self.shared.clocks.merge(clocks);
                     continue;
                 }
                 ShardEvent::Excluded(reason) => {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use ringwood_core::archive::{Import, ImportError, Imported, Offer, Tier};
 use ringwood_core::catalog::access::Principal;
 use ringwood_core::catalog::unguarded::Origin;
+use ringwood_core::clocks::Clocks;
 use ringwood_core::frame::v2::Call;
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId, Term};
 use ringwood_core::placement::Placement;
@@ -59,6 +60,7 @@ pub(crate) enum Command {
 #[derive(Debug)]
 pub(crate) enum ShardEvent {
     Report(ShardId, Report),
+    Clocks(Clocks),
     /// It counts against the limits until its last reply, even if the client has gone.
     Call(Caller, Principal, Call),
     Leadership {
@@ -267,6 +269,9 @@ impl EventLoop {
         let ControlLink { shard, events, .. } = &self.control;
         for report in self.shard.take_reports() {
             let _ = events.send(ShardEvent::Report(*shard, report));
+        }
+        if let Some(clocks) = self.shard.take_clocks() {
+            let _ = events.send(ShardEvent::Clocks(clocks));
         }
         while let Some((group, (term, is_leader))) = self.shard.take_leadership() {
             let _ = events.send(ShardEvent::Leadership {

@@ -7,6 +7,7 @@ mod backup;
 mod bench;
 mod catalog_limits;
 mod clients;
+mod clocks;
 mod compaction;
 mod compat;
 mod corruption;

@@ -39,6 +39,8 @@ struct World {
     /// One request in this many fails; 0 for none.
     failure_odds: Cell<u64>,
     now: Cell<u64>,
+    /// The error of one of two clocks.
+    skew: Cell<i64>,
     /// Everything that was ever appended, with its time. `None` is an aborted record or a marker.
     history: RefCell<Vec<(Option<Message>, u64)>>,
     first: Cell<u64>,
@@ -55,6 +57,7 @@ impl World {
             rng: RefCell::new(Rng::new(seed)),
             failure_odds: Cell::new(0),
             now: Cell::new(1 << 40),
+            skew: Cell::new(0),
             history: RefCell::default(),
             first: Cell::new(0),
             stable_end: Cell::new(0),
@@ -284,8 +287,16 @@ impl Logs for World {
 }
 
 impl Host for World {
-    fn now(&self) -> u64 {
-        self.now.get()
+    fn dates(&self) -> Dates {
+        let (right, other) = (
+            self.now.get(),
+            self.now.get().saturating_add_signed(self.skew.get()),
+        );
+        Dates {
+            earliest: right.min(other),
+            latest: right.max(other),
+            is_confirmed: true,
+        }
     }
 
     async fn room(&self) -> u64 {
@@ -377,12 +388,12 @@ fn simulate(seed: u64) -> usize {
     let read = || -> Task<'_> {
         Box::pin(async move {
             let from = world.below(world.stable_end.get() + 1) * world.below(2);
-            let (started_at, trimmed) = (world.now(), trimmed_to.get());
+            let (started_at, trimmed) = (world.now.get(), trimmed_to.get());
             let Some((records, end)) = world.read_from(from).await else {
                 return assert!(has_trims);
             };
             assert!(from >= trimmed || from == end, "trimmed records returned");
-            if world.now() - started_at < TOMBSTONE_MS {
+            if world.now.get() - started_at < TOMBSTONE_MS {
                 world.check(from..end, &records, lag_min);
                 checked_count.set(checked_count.get() + 1);
             }
@@ -534,6 +545,24 @@ fn the_ratio_and_the_lags_decide_when_a_run_starts() {
         [4, 5, 14, 15, 16]
     );
     assert_eq!(offsets_after(1, &patient), [4, 5, 14, 16]);
+}
+
+#[test]
+fn a_wrong_clock_neither_removes_a_tombstone_early_nor_keeps_it_for_good() {
+    for skews in [[0, 1 << 35], [1 << 35, 0], [0, -1 << 35], [-1 << 35, 0]] {
+        let (world, mut first, policy) = (World::new(0), cleaner(0), eager(|_| ()));
+        world.put("a", Some("value"));
+        world.put("a", None);
+        world.put("b", Some("value"));
+        for skew in skews.into_iter().chain([0]) {
+            world.skew.set(skew);
+            settle(&world, &mut first, &policy);
+            assert_eq!(world.offsets_read(), [1, 2], "{skews:?}");
+        }
+        world.pass(TOMBSTONE_MS);
+        settle(&world, &mut cleaner(1), &policy);
+        assert_eq!(world.offsets_read(), [2], "{skews:?}");
+    }
 }
 
 #[test]

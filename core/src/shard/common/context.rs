@@ -4,6 +4,7 @@ use super::counters::Counters;
 use super::elections::Elections;
 use super::encoder::Encoder;
 use super::stages::Stages;
+use crate::clocks::{self, Clocks};
 use crate::frame::Lane;
 use crate::frame::message::Body;
 use crate::id::{ConnectionId, Nanos, NodeId, UnixSeconds};
@@ -22,6 +23,10 @@ pub(crate) struct Context {
     pub(crate) now: Nanos,
     /// Wall-clock time from the latest `Input::Date`.
     pub(crate) date: UnixSeconds,
+    /// When that input came.
+    pub(crate) dated_at: Nanos,
+    /// The peers' wall clocks.
+    pub(crate) clocks: Clocks,
     /// When the next turn is due.
     pub(crate) deadline: Nanos,
     /// The caller's list, for the duration of one input.
@@ -43,6 +48,8 @@ impl Context {
             shape,
             now,
             date: UnixSeconds(0),
+            dated_at: now,
+            clocks: Clocks::default(),
             deadline: now,
             read_lease: Nanos(0),
             effects: Effects::default(),
@@ -51,6 +58,18 @@ impl Context {
             elections: Elections::new(),
             peer_fault_count: 0,
         }
+    }
+
+    /// This node's wall clock in milliseconds. It lags by less than a second.
+    pub(crate) fn time(&self) -> Option<u64> {
+        let time = self.date.0.saturating_mul(1000);
+        (time > 0).then(|| clocks::advance(time, self.now.since(self.dated_at)))
+    }
+
+    /// See [`Clocks::offset`].
+    pub(crate) fn clock_offset(&self) -> i64 {
+        self.time()
+            .map_or(0, |own| self.clocks.offset(self.now, own))
     }
 
     /// How far the event loop is behind its deadline.

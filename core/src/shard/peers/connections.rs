@@ -111,7 +111,7 @@ impl Peers<'_> {
                 self.refuse(connection, RefusedReason::Stopping, SHUTTING_DOWN);
             }
             Ok(Party::Client) => self.welcome(connection, version),
-            Ok(Party::Peer(node, _)) => {
+            Ok(Party::Peer(node, lane)) => {
                 let directory = Directory {
                     incarnation: Incarnation(hello.incarnation),
                     life: hello.life,
@@ -145,6 +145,10 @@ impl Peers<'_> {
                 let through = Lsn(hello.heard_through);
                 let heard = (through, hello.heard_life);
                 self.on_durability_report(node, heard);
+                if lane == Lane::Control {
+                    let (_, own) = self.peers.handshake.versions(lane, self.cx.topology.level);
+                    self.open_clock_link(node, connection, hello.version_max.min(own));
+                }
             }
             Ok(Party::Replaced(_) | Party::Refused) => {
                 unreachable!("a new session is a client or a peer")

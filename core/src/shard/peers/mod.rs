@@ -2,6 +2,7 @@
 //!
 //! A peer's messages count only after its identity is verified and durable here.
 
+mod clocks;
 mod connections;
 mod durability;
 mod handshake;
@@ -15,7 +16,7 @@ pub(super) use liveness::{ELECTION_MAX, ELECTION_MIN, PeerTimings};
 pub(super) use pins::Identities;
 pub(super) use session::{Party, gate_of};
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Effect;
 use super::common::Context;
@@ -50,6 +51,9 @@ pub(super) struct PeersState {
     handshake: Handshake,
     identities: Identities,
     reports: DurabilityReports,
+    clock_links: BTreeMap<NodeId, clocks::ClockLink>,
+    /// The node's other threads should get the readings of the peers' clocks.
+    pub(super) has_clock_news: bool,
     events: VecDeque<PeerEvent>,
     /// The number of corrupt frames from peers, and until when it is an alarm.
     faults: (u64, Nanos),
@@ -63,6 +67,8 @@ impl PeersState {
             liveness: Liveness::new(now),
             reports: DurabilityReports::default(),
             nodes: Vec::new(),
+            clock_links: BTreeMap::new(),
+            has_clock_news: false,
             metadata: Metadata::default(),
             sessions: Sessions::default(),
             handshake,

@@ -3,10 +3,15 @@
 //! Records carry no timestamp, so each replica samples the committed end offset on its monotonic
 //! clock. A sample is never earlier than the commit, so no record expires early. Samples are lost in a
 //! restart; the dates in segment headers cover that case.
+//!
+//! Either can be wrong on one node. So followers tell the leader which records are old for them, and it
+//! trims those that are old for a majority.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use crate::id::{Nanos, Offset};
+use crate::clocks::REPORT_TTL;
+use crate::frame::v2::Aged;
+use crate::id::{GroupId, Nanos, NodeId, Offset};
 
 /// Samples kept per retention period, unless the log asks for a finer granularity.
 pub(super) const SAMPLE_COUNT: u64 = 64;
@@ -38,6 +43,45 @@ impl Expiry {
             self.samples.push_back((now, end));
         }
         self.expired
+    }
+}
+
+/// Which records are old for which replica.
+#[derive(Debug, Default)]
+pub(crate) struct Votes {
+    /// Each peer's latest report, sorted by group, and when it arrived.
+    received: BTreeMap<NodeId, (Nanos, Vec<Aged>)>,
+    /// What this shard will tell each leader.
+    own: BTreeMap<NodeId, Vec<Aged>>,
+}
+
+impl Votes {
+    pub(crate) fn on_report(&mut self, now: Nanos, from: NodeId, aged: &[Aged]) {
+        let mut aged = aged.to_vec();
+        aged.sort_unstable_by_key(|it| it.group);
+        self.received.insert(from, (now, aged));
+    }
+
+    pub(super) fn drop_stale(&mut self, now: Nanos) {
+        self.received
+            .retain(|_, (at, _)| now.since(*at) <= REPORT_TTL);
+    }
+
+    /// The offset below which records have reached this age for a peer; `None` if it is silent.
+    pub(super) fn of(&self, peer: NodeId, group: GroupId, seconds: u64) -> Option<Offset> {
+        let (_, aged) = self.received.get(&peer)?;
+        let rest = &aged[aged.partition_point(|it| it.group < group.0)..];
+        let of_log = rest.iter().take_while(|it| it.group == group.0);
+        let ends = of_log.filter(|it| it.seconds >= seconds).map(|it| it.end);
+        Some(Offset(ends.max().unwrap_or(0)))
+    }
+
+    pub(super) fn add_own(&mut self, leader: NodeId, aged: Aged) {
+        self.own.entry(leader).or_default().push(aged);
+    }
+
+    pub(super) fn take_own(&mut self) -> BTreeMap<NodeId, Vec<Aged>> {
+        std::mem::take(&mut self.own)
     }
 }
 

@@ -32,7 +32,7 @@ use crate::id::{ConnectionId, GroupId, Index, Nanos, NodeId, Term};
 use crate::log::block::expand::Expansion;
 pub use cold::{ColdRead, ColdResult};
 use conditions::Confirmed;
-use expiry::Expiry;
+use expiry::{Expiry, Votes};
 pub use fetch::DeferredReply;
 use readmission::Readmissions;
 use retries::{Ack, Retries};
@@ -81,6 +81,7 @@ pub(super) struct RequestsState {
     pub(super) archive_alarms: Vec<String>,
     /// Tiered logs that have committed a block in this turn, and so may propose their next change.
     committed_tiers: Vec<GroupId>,
+    pub(super) votes: Votes,
     /// When retention is next checked.
     retention_at: Nanos,
     /// When idle producers are next evicted.

@@ -1,12 +1,16 @@
 //! Trims, on request or by retention. A trim is a block: once it is committed, every replica serves
 //! from the new start, and `storage` deletes the segments below it.
 
+use std::collections::BTreeMap;
+
 use super::Requests;
 use super::expiry::SAMPLE_COUNT;
 use crate::archive::Archived;
+use crate::bugs::{self, Bug};
 use crate::frame::client::{ArchivedTrimRequest, TrimReply};
 use crate::frame::code::TrimOutcome;
-use crate::id::{ConnectionId, Index, Nanos, Offset, RequestId, UnixSeconds};
+use crate::frame::v2::Aged;
+use crate::id::{ConnectionId, Index, Nanos, NodeId, Offset, RequestId, UnixSeconds};
 use crate::log::block::{BlockKind, TRIM_SIZE, trim_append};
 use crate::raft::ProposeRefusal;
 use crate::shard::common::Slot;
@@ -169,8 +173,8 @@ impl Requests<'_> {
         self.cx.reply(connection, &reply);
     }
 
-    /// Applies retention, if the check is due.
-    pub(crate) fn maybe_retain(&mut self) {
+    /// Applies retention, if the check is due. It then returns the old records of the logs that peers lead.
+    pub(crate) fn maybe_retain(&mut self) -> Option<BTreeMap<NodeId, Vec<Aged>>> {
         while let Some(group) = self.requests.committed_tiers.pop() {
             if let Some(slot) = self.replicas.active_slot(group) {
                 self.advance_tier(slot);
@@ -178,9 +182,10 @@ impl Requests<'_> {
         }
         let now = self.cx.now;
         if now < self.requests.retention_at {
-            return;
+            return None;
         }
         self.requests.retention_at = now.after(RETENTION_PAUSE);
+        self.requests.votes.drop_stale(now);
         if self.cx.topology.has_catalog() {
             self.evict_producers();
         }
@@ -214,6 +219,7 @@ impl Requests<'_> {
                 self.trim_between_uploads(slot, start);
             }
         }
+        Some(self.requests.votes.take_own())
     }
 
     /// The start that the total or the local limits demand among the records on the disks.
@@ -222,7 +228,10 @@ impl Requests<'_> {
         // Those of a local limit stay after tiering is turned off.
         let has_small_segments = self.cx.shape.small_segment_size(group.log()).is_some()
             || group.log().tiering.has_been_on();
-        let mut by_segment = limits;
+        let mut by_segment = Retention {
+            seconds: None,
+            ..limits
+        };
         let exact = by_segment.bytes.take_if(|_| has_small_segments);
         let kept = group.segments().kept_from(&by_segment, self.cx.date);
         let mut kept = kept.max(exact.and_then(|bytes| kept_closely(group, bytes)));
@@ -231,6 +240,12 @@ impl Requests<'_> {
         }
         if let Some(seconds) = limits.seconds {
             let end = group.end_offset();
+            let by_age = Retention {
+                bytes: None,
+                ..limits
+            };
+            let dated = group.segments().kept_from(&by_age, self.cx.date);
+            let is_own_limit = !is_local && group.log().retention.is_none();
             let age = Nanos(seconds.saturating_mul(NANOS_PER_SECOND));
             let granule = group.log().granularity.millis.map_or(u64::MAX, |millis| {
                 millis
@@ -240,16 +255,60 @@ impl Requests<'_> {
             let roll_seconds = (seconds / ROLL_COUNT).min(granule / NANOS_PER_SECOND);
             let is_roll_due = needs_roll(group, roll_seconds, self.cx.date);
             self.storage().set_roll_due(slot, is_roll_due);
-            // Followers sample too, so that a new leader knows the ages.
             let log = &mut self.requests.logs[slot];
             let expiry = match is_local {
                 true => &mut log.tier.get_or_insert_default().local_expiry,
                 false => &mut log.expiry,
             };
             let step = Nanos(granule.min(age.0 / SAMPLE_COUNT));
-            kept = kept.max(Some(expiry.advance(self.cx.now, end, age, step)));
+            let sampled = expiry.advance(self.cx.now, end, age, step);
+            let own = sampled.max(dated.unwrap_or_default());
+            kept = kept.max(self.old_for_majority(slot, seconds, own, is_local));
+            // The peers may lack a limit from this node's options. Samples need no wall clock.
+            if is_own_limit {
+                kept = kept.max(Some(sampled));
+            }
         }
         kept.unwrap_or_default()
+    }
+
+    /// The records below `own` have reached this age here. A follower reports that, and a leader returns the
+    /// offset for which a majority says so.
+    fn old_for_majority(
+        &mut self,
+        slot: Slot,
+        seconds: u64,
+        own: Offset,
+        is_local: bool,
+    ) -> Option<Offset> {
+        let (group, votes) = (&self.replicas.groups[slot], &mut self.requests.votes);
+        let (raft, me) = (group.raft(), self.cx.config.me);
+        if !raft.is_leader() {
+            let start = if is_local {
+                group.trims().start()
+            } else {
+                group.start()
+            };
+            let leader = raft.leader().filter(|_| own > start)?;
+            votes.add_own(
+                leader,
+                Aged {
+                    end: own.0,
+                    seconds,
+                    group: group.id().0,
+                },
+            );
+            return None;
+        }
+        let vote = |node| match node == me || bugs::is_on(Bug::OneClockExpiresRecords) {
+            true => Some(own),
+            false => votes.of(node, group.id(), seconds),
+        };
+        let end = self
+            .cx
+            .clocks
+            .reached(self.cx.now, raft.membership(), vote)?;
+        Some(end.min(group.end_offset()))
     }
 }
 

@@ -13,7 +13,7 @@ use self::members::Disks;
 use super::journal::{self, Appended, Content};
 use super::ledger::Ledger;
 use super::trims::TrimHistory;
-use crate::id::{GroupId, Index, NodeId, Term};
+use crate::id::{GroupId, Index, Nanos, NodeId, Term};
 use crate::log::{Base, Store};
 use crate::raft::{Configuration, Faults, Raft, Role, invariants};
 use crate::shard::Shard;
@@ -174,6 +174,13 @@ impl Oracle {
     /// The history of a group's start offset, from its committed trims.
     pub(crate) fn trim_history(&self, group: usize) -> &TrimHistory {
         &self.records[group].trim_history
+    }
+
+    /// See [`TrimHistory::check_ages`].
+    pub(crate) fn check_ages(&mut self, now: Nanos) {
+        for record in &mut self.records {
+            record.trim_history.check_ages(now);
+        }
     }
 
     /// Asserts that a leader with a valid lease has no successor.

@@ -3,7 +3,7 @@
 //! The offsets and headers of trimmed appends are kept, so that the final audit can still check the whole
 //! log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::journal::{Appended, Content};
 use crate::frame::client::{ArchivedTrimReply, TrimRequest};
@@ -19,6 +19,7 @@ use crate::sim::world::node::Process;
 
 /// The initial wall-clock time. Any value but the Unix epoch would do.
 const START_DATE: UnixSeconds = UnixSeconds(1_800_000_000);
+const MONTH: u64 = 30 * 86_400;
 
 /// The history of one log's start offset, and all its committed appends.
 #[derive(Debug, Default)]
@@ -31,13 +32,21 @@ pub(crate) struct TrimHistory {
     is_kept: bool,
     /// Whether clients request trims, as opposed to retention alone.
     is_asked: bool,
+    /// No younger record may be trimmed; 0 if age is not the only reason for trims.
+    age_min: Nanos,
+    /// End offsets above the start, and the true times of their commits.
+    commits: VecDeque<(u64, Nanos)>,
 }
 
 impl TrimHistory {
     pub(crate) fn new(swarm: &Swarm) -> Self {
+        let is_by_age =
+            swarm.trim_per_mille == 0 && swarm.retained_size == 0 && swarm.clock_jump == 0;
         Self {
             is_kept: swarm.trim_per_mille > 0 || bounds(swarm) != Retention::default(),
             is_asked: swarm.trim_per_mille > 0,
+            // Monotonic clocks run up to a fifth fast.
+            age_min: Nanos::from_millis(u64::from(is_by_age) * swarm.retained_age_s * 800),
             ..Self::default()
         }
     }
@@ -67,6 +76,22 @@ impl TrimHistory {
                 self.appends.push((self.end_offset, *append));
             }
             self.end_offset += u64::from(append.record_count);
+        }
+    }
+
+    /// Dates the latest commits, and checks the age of the records that they have trimmed.
+    pub(crate) fn check_ages(&mut self, now: Nanos) {
+        let start = self.latest();
+        if self.age_min > Nanos(0)
+            && self.end_offset > self.commits.back().map_or(0, |it| it.0).max(start)
+        {
+            self.commits.push_back((self.end_offset, now));
+        }
+        while let Some((_, at)) = self.commits.pop_front_if(|it| it.0 <= start) {
+            assert!(
+                now.since(at) >= self.age_min,
+                "a record expires before its time"
+            );
         }
     }
 
@@ -107,10 +132,17 @@ fn bounds(swarm: &Swarm) -> Retention {
     }
 }
 
-/// A node's wall-clock time, with a fixed skew of up to 30 seconds.
+/// A node's wall-clock time, with a fixed skew of up to 30 seconds. One of several nodes is also a month
+/// behind, right or a month ahead, which changes every second or every minute.
 pub(crate) fn date(swarm: &Swarm, node: Party, now: Nanos) -> UnixSeconds {
     let offset = hash(swarm.seed ^ node as u64) % 30;
-    UnixSeconds(START_DATE.0 + offset + now.0 / 1_000_000_000)
+    let (seconds, choice) = (now.0 / 1_000_000_000, hash(!swarm.seed));
+    let date = START_DATE.0 + offset + seconds;
+    if swarm.node_count == 1 || (choice / 2) as usize % swarm.node_count != node {
+        return UnixSeconds(date);
+    }
+    let period = seconds / [1, 60][choice as usize % 2];
+    UnixSeconds(date - MONTH + hash(choice ^ period) % 3 * MONTH)
 }
 
 /// May schedule a crash within the next few steps, to interrupt a snapshot installation that has just begun.

@@ -283,7 +283,7 @@ options! {
     trim_per_mille: u32 = 0,
     /// Retention limit in bytes of segments; 0 keeps everything.
     retained_size: u64 = 0,
-    /// Retention limit in seconds, by the leader's wall clock; 0 keeps everything.
+    /// Retention limit in seconds; 0 keeps everything. With a limit, one node's wall clock is wrong.
     retained_age_s: u64 = 0,
     /// Whether Raft's full state check runs after every step instead of periodically.
     check_all: bool,

@@ -182,6 +182,9 @@ impl World<'_> {
         );
         let restores = marks.restores;
         oracle.check(node, &process.shard, marks);
+        if swarm.retained_age_s > 0 {
+            oracle.check_ages(*now);
+        }
         if marks.restores > restores && *in_burst {
             trims::maybe_crash_soon(process, swarm, rng);
         }

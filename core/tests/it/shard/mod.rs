@@ -3,6 +3,7 @@
 mod catch_up_follower;
 mod catch_up_leader;
 mod catch_up_reads;
+mod clocks;
 mod disk_stall;
 mod divergence;
 mod fencing;

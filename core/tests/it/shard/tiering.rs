@@ -20,6 +20,7 @@ use ringwood_core::id::{GroupId, Nanos, Offset};
 use ringwood_core::shard::{ColdResult, Shape, Shortage};
 use ringwood_core::topology::{Archive, Level, Retention};
 
+use super::clocks::MONTH;
 use super::large::{records, value};
 use crate::support::Cluster;
 use crate::support::remote::Remote;
@@ -41,6 +42,8 @@ struct State {
     late: Vec<(String, Option<Bytes>)>,
     has_faults: bool,
     is_down: bool,
+    /// The node whose wall clock jumps.
+    wrong_clock: usize,
     /// The latest state that a leader has committed.
     archived: Option<Archived>,
     cold_count: usize,
@@ -157,6 +160,9 @@ impl State {
             28..32 if !self.late.is_empty() => {
                 let change = self.late.swap_remove(cluster.below(self.late.len()));
                 self.apply(change);
+            }
+            32..36 => {
+                cluster.nodes[self.wrong_clock].clock_error = Some([-MONTH, 0, MONTH, MONTH][node])
             }
             _ => {}
         }
@@ -404,6 +410,10 @@ impl Host for Node<'_> {
 /// Returns the number of reads from the archive.
 fn run(seed: u64) -> usize {
     let mut cluster = Cluster::seeded(4, Shape::SMALL, seed);
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(|it| it.clock_error = Some(0));
     cluster.publish(|it| (it.level, it.archive) = (Level::V3, Some(Archive::default())));
     assert_eq!(cluster.create(&[0, 1, 2]), GROUP);
     let limits = Retention {
@@ -428,6 +438,7 @@ fn run(seed: u64) -> usize {
         late: Vec::new(),
         has_faults: true,
         is_down: false,
+        wrong_clock: seed as usize / 3 % 4,
         archived: None,
         cold_count: 0,
     }));

@@ -4,12 +4,14 @@ use std::cell::{Cell, RefCell};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use ringwood_core::clocks::Dates;
+use ringwood_core::id::Nanos;
 use ringwood_core::topology::{Level, era_of};
 use ringwood_net::client::AppendError;
 use ringwood_net::client::admin::LogOptions;
 use ringwood_net::clock;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
-use tokio::time::{timeout, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 
 use super::edit::EDIT_LEASE;
 use super::election::{COORDINATOR_TTL, STAND_IN_DELAY, await_lease};
@@ -28,6 +30,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const READ_SIZE_MAX: usize = 8 << 20;
 /// How long a request waits for its transaction. Then the client has to send it again.
 const TRANSACTION_WAIT: Duration = Duration::from_secs(2);
+/// A node that has just started waits this long for its peers' clocks, and looks this often.
+const CLOCKS_WAIT: Duration = Duration::from_secs(2);
+const CLOCKS_PAUSE: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Role {
@@ -45,6 +50,8 @@ pub(crate) struct Coordinator {
     role: watch::Sender<Role>,
     /// When it began to take the role over.
     began_at: Cell<Option<Instant>>,
+    /// The last known time of the log's replicas, and when that was.
+    dates: Cell<Option<(Dates, Nanos)>>,
     pub(super) groups: RefCell<Groups>,
     /// Signalled when a request waits for the loop.
     work: Notify,
@@ -130,7 +137,10 @@ impl Broker {
             let now = Instant::now();
             if tick.is_due(now) {
                 groups.borrow_mut().expire_members(now);
-                let expired = groups.borrow_mut().expire_transactions(transaction::now());
+                self.read_clocks();
+                let expired = groups
+                    .borrow_mut()
+                    .expire_transactions(self.coordinator.dates(), now);
                 if let Some(id) = expired.first().filter(|_| notice.is_due(now)) {
                     self.log(format_args!(
                         "transactional id {id:?} exceeded its transaction.timeout.ms; \
@@ -180,6 +190,10 @@ impl Broker {
         let (mut groups, writer) = reader.finish(client, &counters.takeover_bytes).await.ok()?;
         // Otherwise the offsets of a new topic would look like those of a deleted one.
         client.refresh().await.ok()?;
+        let began = Instant::now();
+        while self.read_clocks().is_none() && began.elapsed() < CLOCKS_WAIT {
+            sleep(CLOCKS_PAUSE).await;
+        }
         groups.usage.limit = self.settings.group_memory;
         groups.transactions.usage.limit = self.settings.transaction_memory;
         groups.retire_producers(self.origin());
@@ -193,6 +207,16 @@ impl Broker {
         counters.takeovers.fetch_add(1, Ordering::Relaxed);
         counters.is_coordinator.store(1, Ordering::Relaxed);
         Some(writer)
+    }
+
+    /// Updates [`Coordinator::dates`], unless the clocks are unknown.
+    fn read_clocks(&self) -> Option<()> {
+        let (topology, now) = (self.topology(), clock::now());
+        let log = topology.logs.get(&self.client.log_id(LOG)?)?;
+        self.coordinator
+            .dates
+            .set(Some((self.clocks.dates(&log.voters)?, now)));
+        Some(())
     }
 
     pub(super) fn log_origin(&self) -> Origin {
@@ -210,12 +234,13 @@ impl Broker {
     fn sweep_groups(&self, now: Instant) {
         let topology = self.topology();
         let mut groups = self.coordinator.groups.borrow_mut();
-        let count = groups.sweep_transactions(transaction::now());
+        let dates = self.coordinator.dates();
+        let count = groups.sweep_transactions(dates);
         (self.counters.forgotten_ids).fetch_add(count as u64, Ordering::Relaxed);
         self.publish_sizes(&groups);
         groups.sweep(&Sweep {
             now,
-            date: clock::date(),
+            dates,
             retention: self.settings.offset_retention,
             is_deleted: &|log| topology.is_deleted(log),
         });
@@ -223,7 +248,7 @@ impl Broker {
 
     fn publish_sizes(&self, groups: &Groups) {
         let (counters, ids) = (&self.counters, &groups.transactions);
-        let ages = ids.ages(transaction::now());
+        let ages = ids.ages(self.coordinator.now());
         let (open_count, age_max) = (ages.len(), ages.max().unwrap_or(0) / 1000);
         for (counter, value) in [
             (&counters.group_memory, groups.size()),
@@ -270,6 +295,7 @@ impl Default for Coordinator {
         Self {
             role: watch::Sender::default(),
             began_at: Cell::default(),
+            dates: Cell::default(),
             groups: RefCell::default(),
             work: Notify::new(),
             stepping: Notify::new(),
@@ -279,6 +305,22 @@ impl Default for Coordinator {
 }
 
 impl Coordinator {
+    /// Nothing expires by its date until the clocks are known.
+    fn dates(&self) -> Dates {
+        match self.dates.get() {
+            Some((dates, at)) => dates.after(clock::now().since(at)),
+            None => Dates {
+                earliest: 0,
+                ..Dates::at(transaction::now().cast_unsigned())
+            },
+        }
+    }
+
+    /// The date of a change to a transaction.
+    pub(super) fn now(&self) -> i64 {
+        self.dates().latest.cast_signed()
+    }
+
     /// From now on, requests wait for the groups.
     pub(super) fn expect_role(&self) {
         if self.role.send_replace(Role::Loading) == Role::Standby {

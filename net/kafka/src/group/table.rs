@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
+use ringwood_core::clocks::Dates;
 use ringwood_core::id::{GroupId, UnixSeconds};
 
 use super::backlog::Backlog;
@@ -68,7 +69,7 @@ pub(super) struct Refusal {
 /// What decides whether offsets are still needed.
 pub(super) struct Sweep<'a> {
     pub(super) now: Instant,
-    pub(super) date: UnixSeconds,
+    pub(super) dates: Dates,
     pub(super) retention: Option<Duration>,
     pub(super) is_deleted: &'a dyn Fn(GroupId) -> bool,
 }
@@ -110,12 +111,15 @@ impl Group {
         let unused_for = sweep.now.saturating_duration_since(self.used_at);
         let idle_since = sweep.retention.and_then(|retention| {
             let is_idle = unused_for >= retention.min(IDLE_TIME_MIN);
-            let date = UnixSeconds(sweep.date.0.saturating_sub(unused_for.as_secs()));
-            self.idle_since.or(is_idle.then_some(date))
+            let date =
+                UnixSeconds((sweep.dates.latest / 1000).saturating_sub(unused_for.as_secs()));
+            let is_right = |it: &UnixSeconds| !sweep.dates.is_future(it.0.saturating_mul(1000));
+            self.idle_since.filter(is_right).or(is_idle.then_some(date))
         });
         self.membership.needs_saving |= idle_since != self.idle_since;
         self.idle_since = idle_since;
-        let idle_for = idle_since.map(|since| sweep.date.0.saturating_sub(since.0));
+        let idle_for =
+            idle_since.map(|since| (sweep.dates.earliest / 1000).saturating_sub(since.0));
         idle_for.map(Duration::from_secs) > sweep.retention
             || self.offsets.all().is_empty() && unused_for >= UNUSED_LIFETIME
     }

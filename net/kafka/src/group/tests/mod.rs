@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ringwood_core::clocks::Dates;
 use ringwood_core::id::{GroupId, UnixSeconds};
 use ringwood_core::limits::RECORD_SIZE_MAX;
 
@@ -35,6 +36,8 @@ struct Rig {
     first_offset: u64,
     now: Instant,
     date: UnixSeconds,
+    /// The seconds by which one of two clocks is ahead.
+    clock_lead: u64,
     group: String,
     user: Owner,
     initial_delay: Duration,
@@ -113,6 +116,7 @@ impl Rig {
             first_offset: 0,
             now: Instant::now(),
             date: UnixSeconds(1_000_000),
+            clock_lead: 0,
             group: "g".into(),
             user: None,
             initial_delay: Duration::ZERO,
@@ -220,7 +224,11 @@ impl Rig {
             self.groups.expire_members(self.now);
             self.groups.sweep(&Sweep {
                 now: self.now,
-                date: self.date,
+                dates: Dates {
+                    earliest: self.date.0 * 1000,
+                    latest: (self.date.0 + self.clock_lead) * 1000,
+                    is_confirmed: true,
+                },
                 retention: self.retention,
                 is_deleted: &|log| Some(log) == self.deleted_log,
             });

@@ -230,3 +230,21 @@ fn a_change_after_a_cut_starts_a_batch() {
     let sizes = [(); 2].map(|()| rig.writer.next_batch(&mut rig.groups).len());
     assert_eq!(sizes, [1, 64]);
 }
+
+#[test]
+fn a_clock_that_is_ahead_neither_expires_offsets_nor_keeps_them_for_good() {
+    for leads in [[0, 1 << 30], [1 << 30, 0]] {
+        let mut rig = released();
+        rig.pass(1000);
+        rig.commit("", "t", 1, &committed(43, 0)).unwrap();
+        rig.retention = Some(Duration::from_secs(200));
+        for lead in leads {
+            rig.clock_lead = lead;
+            rig.pass(95);
+            rig.fail_over();
+            assert_eq!(rig.offset("t"), Some(43));
+        }
+        rig.pass(200);
+        assert!(rig.groups.by_name.is_empty());
+    }
+}

@@ -15,7 +15,6 @@ use kafka_protocol::messages::{
 use ringwood_core::id::GroupId;
 use ringwood_net::client::{FetchError, OpenTransaction};
 
-use super::now;
 use super::state::Transaction;
 use super::table::check_id;
 use crate::Broker;
@@ -44,7 +43,7 @@ impl Broker {
         user: &User,
         filter: &Filter,
     ) -> ListTransactionsResponse {
-        let now = now();
+        let now = self.coordinator.now();
         let list = |id: &str, it: &Transaction| {
             let (state, age) = (format!("{:?}", it.state), now - it.started_at.unwrap_or(0));
             let is_listed = (filter.states.is_empty() || filter.states.contains(&state))

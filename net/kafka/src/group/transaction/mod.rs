@@ -33,6 +33,7 @@ pub(super) use self::table::Transactions;
 /// Milliseconds since 1970. The next coordinator has to continue a timeout, so this is the wall clock.
 type Millis = i64;
 
+/// This node's own clock. Nothing expires by it.
 pub(super) fn now() -> Millis {
     let elapsed = SystemTime::UNIX_EPOCH.elapsed();
     elapsed.map_or(0, |it| it.as_millis() as Millis)

@@ -16,7 +16,6 @@ use kafka_protocol::messages::{
 use ringwood_core::id::GroupId;
 use ringwood_core::topology::Level;
 
-use super::now;
 use super::state::{Init, Renewal};
 use super::table::LATE;
 use crate::Broker;
@@ -124,7 +123,7 @@ impl Broker {
             origin: self.origin(),
             owner: owner(user),
         };
-        let request = |it: &mut Groups| it.init_producer(id, &init, now());
+        let request = |it: &mut Groups| it.init_producer(id, &init, self.coordinator.now());
         self.coordinator.transact(id, request).await
     }
 
@@ -137,7 +136,7 @@ impl Broker {
         let mut attempts = 0;
         let add = |it: &mut Groups| {
             attempts += 1;
-            it.add_to_transaction(sender, connection, logs, now())
+            it.add_to_transaction(sender, connection, logs, self.coordinator.now())
         };
         let result = self.coordinator.repeat(&sender.id, add).await;
         match result {
@@ -212,9 +211,9 @@ impl Broker {
         let commit = async |commits| {
             let add = |it: &mut Groups| {
                 if version >= KIP_890_VERSION {
-                    it.add_to_transaction(sender, None, &BTreeSet::new(), now())?;
+                    it.add_to_transaction(sender, None, &BTreeSet::new(), self.coordinator.now())?;
                 }
-                it.add_transaction_offsets(sender, caller, &commits, now())
+                it.add_transaction_offsets(sender, caller, &commits, self.coordinator.now())
             };
             match self.coordinator.transact(&sender.id, add).await {
                 Err(Code::ProducerFenced) => Err(Code::InvalidProducerEpoch),
@@ -256,8 +255,8 @@ impl Broker {
             origin: self.origin(),
         });
         let end = |it: &mut Groups| match renewal {
-            Some(renewal) => it.end_and_renew(sender, commits, renewal, now()),
-            None => (it.end_transaction(sender, user.connection, commits, now()))
+            Some(renewal) => it.end_and_renew(sender, commits, renewal, self.coordinator.now()),
+            None => (it.end_transaction(sender, user.connection, commits, self.coordinator.now()))
                 .and(Ok(Producer::NONE)),
         };
         let next = self.coordinator.transact(&sender.id, end).await;

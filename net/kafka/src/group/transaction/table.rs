@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::time::Instant;
 
+use ringwood_core::clocks::Dates;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::{RECORD_SIZE_MAX, TRANSACTION_COUNT_MAX};
 use ringwood_net::client::{Ticket, TransactionStep};
@@ -73,6 +74,8 @@ pub(in crate::group) struct Transactions {
 #[derive(Debug, Default)]
 struct Progress {
     is_storing: bool,
+    /// When this coordinator first checked the timeout of the open transaction.
+    watched_since: Option<Instant>,
     /// The logs that still need the step of the present state.
     unsent: BTreeSet<GroupId>,
     /// The logs to which it is on its way, with its ticket.
@@ -215,7 +218,10 @@ impl Groups {
                 let progress = table.active.entry(id.into()).or_default();
                 match old.filter(|it| it.state == new.state) {
                     Some(old) => progress.unsent.extend(new.logs.difference(&old.logs)),
-                    None => (progress.unsent, progress.sent) = (new.logs.clone(), BTreeMap::new()),
+                    None => {
+                        (progress.unsent, progress.sent) = (new.logs.clone(), BTreeMap::new());
+                        progress.watched_since = None;
+                    }
                 }
             }
         }
@@ -506,22 +512,40 @@ impl Groups {
     }
 
     /// Aborts the transactions that have exceeded their timeout, and returns their ids.
-    pub(in crate::group) fn expire_transactions(&mut self, now: Millis) -> Vec<String> {
-        let mut due = Vec::new();
+    pub(in crate::group) fn expire_transactions(
+        &mut self,
+        dates: Dates,
+        now: Instant,
+    ) -> Vec<String> {
+        let (mut due, latest) = (Vec::new(), dates.latest.cast_signed());
         for (id, it) in &mut self.transactions.unfinished {
-            // An earlier coordinator's clock may have been ahead.
-            it.started_at = it.started_at.min(Some(now));
+            if it
+                .started_at
+                .is_some_and(|at| dates.is_future(at.cast_unsigned()))
+            {
+                it.started_at = Some(latest);
+            }
+            // Readers wait for the transaction, so it also ends while the clocks disagree.
+            let progress = self
+                .transactions
+                .active
+                .get_mut(id)
+                .expect("it is unfinished");
+            let watched = now - *progress.watched_since.get_or_insert(now);
             let deadline = it.started_at.map(|at| at + Millis::from(it.timeout));
-            if it.state == State::Ongoing && deadline <= Some(now) {
+            let is_late = deadline <= Some(dates.earliest.cast_signed())
+                || watched.as_millis() as Millis >= it.timeout.into();
+            if it.state == State::Ongoing && is_late {
                 due.push((id.clone(), it.producer));
             }
         }
-        due.retain(|(id, producer)| self.fence_producer(id, *producer, now).is_ok());
+        due.retain(|(id, producer)| self.fence_producer(id, *producer, latest).is_ok());
         due.into_iter().map(|(id, _)| id).collect()
     }
 
     /// Visits the next few ids, and forgets those that have been idle for long. Returns how many.
-    pub(in crate::group) fn sweep_transactions(&mut self, now: Millis) -> usize {
+    pub(in crate::group) fn sweep_transactions(&mut self, dates: Dates) -> usize {
+        let (now, mut misdated) = (dates.earliest.cast_signed(), Vec::new());
         let table = &mut self.transactions;
         let (start, mut expired) = (table.swept.take(), Vec::new());
         for (count, (id, it)) in (1..=SWEEP_COUNT).zip(table.finished.after(start.as_deref())) {
@@ -533,10 +557,20 @@ impl Groups {
             };
             if now - it.changed_at >= lifetime && !table.active.contains_key(id) {
                 expired.push(id.to_owned());
+            } else if dates.is_future(it.changed_at.cast_unsigned()) {
+                misdated.push(id.to_owned());
             }
             if count == SWEEP_COUNT {
                 table.swept = Some(id.into());
             }
+        }
+        let latest = dates.latest.cast_signed();
+        for id in misdated {
+            // If the id is busy, a later sweep corrects it.
+            _ = self.update(&id, latest, |it| {
+                it.changed_at = latest;
+                Ok(())
+            });
         }
         for id in &expired {
             self.restore_transaction(id, None);

@@ -99,6 +99,9 @@ impl Scrape {
         let is_ready = readiness::obstacles(self.id, &self.node).is_empty();
         out.gauge("ready", "Whether /readyz succeeds.", u64::from(is_ready))?;
         out.gauge("alarms", "Alarms that 'ringwood status' lists, over all shards.", self.sum(|it| it.alarms.len() as u64))?;
+        let offsets = self.node.shards.iter().map(|it| it.state.clock_offset_ms / 1000);
+        let offset = offsets.max_by_key(|it| it.abs()).unwrap_or(0);
+        out.gauge("clock_offset_seconds", "How far the clock is ahead of most peers'; negative if it is behind.", offset)?;
         out.gauge("shards", "Shard threads.", self.node.shards.len())?;
         let clients: usize = self.node.shards.iter().map(|it| it.client_count).sum();
         out.gauge("client_connections", "Open client connections.", clients)?;
@@ -408,6 +411,7 @@ mod tests {
             scrub_passes: 0,
             corruptions_found: 0,
             corruptions_repaired: 0,
+            clock_offset_ms: 0,
             alarms: Vec::new(),
         };
         let mut scrape = Scrape {

@@ -1,5 +1,9 @@
 //! Single requests, limits and expiry.
 
+use std::time::Duration;
+
+use ringwood_core::clocks::Dates;
+
 use ringwood_core::limits::{RECORD_SIZE_MAX, TRANSACTION_COUNT_MAX};
 
 use super::super::state::EPOCH_MAX;
@@ -12,6 +16,7 @@ struct Rig {
     groups: Groups,
     log: Vec<Vec<u8>>,
     now: Millis,
+    began: Instant,
     connection: u64,
 }
 
@@ -21,6 +26,7 @@ impl Rig {
             groups: Groups::default(),
             log: Vec::new(),
             now: 1_000_000,
+            began: Instant::now(),
             connection: 1,
         }
     }
@@ -109,8 +115,18 @@ impl Rig {
 
     fn pass(&mut self, time: Millis) {
         self.now += time;
-        self.groups.expire_transactions(self.now);
-        self.groups.sweep_transactions(self.now);
+        self.check_ages(self.now, self.now, 0);
+    }
+
+    fn check_ages(&mut self, earliest: Millis, latest: Millis, uptime: u64) {
+        let dates = Dates {
+            earliest: earliest as u64,
+            latest: latest as u64,
+            is_confirmed: true,
+        };
+        self.groups
+            .expire_transactions(dates, self.began + Duration::from_millis(uptime));
+        self.groups.sweep_transactions(dates);
         self.settle();
     }
 
@@ -379,4 +395,29 @@ fn a_user_has_room_for_the_ids_of_64_tasks_with_a_checkpoint_each_second() {
     let usage = &mut rig.groups.transactions.usage;
     usage.adjust(&init.owner, 0, 64 * 3600 * usage.total());
     assert!(!usage.exceeds(&init.owner, 6));
+}
+
+#[test]
+fn a_clock_that_is_ahead_neither_hastens_nor_prevents_timeouts() {
+    let mut rig = Rig::new();
+    let (right, wrong) = (rig.now, rig.now + 100 * IDLE_LIFETIME);
+    rig.init("idle", None).unwrap();
+    rig.begin("open");
+    let timeout = rig.groups.transactions.get("open").unwrap().timeout as u64;
+    for (uptime, state) in [
+        (0, State::Ongoing),
+        (timeout - 1, State::Ongoing),
+        (timeout, State::CompleteAbort),
+    ] {
+        rig.check_ages(right, wrong, uptime);
+        assert_eq!(
+            (rig.state("idle"), rig.state("open")),
+            (Some(State::Empty), Some(state))
+        );
+    }
+    // The clocks agree again.
+    rig.pass(0);
+    rig.groups = load(&rig.log);
+    rig.pass(IDLE_LIFETIME);
+    assert_eq!(rig.groups.transactions.count(), 0);
 }

@@ -8,6 +8,8 @@
 
 use fastrand::Rng;
 
+use ringwood_core::clocks::Dates;
+
 use super::*;
 
 pub(super) const IDS: [&str; 2] = ["a", "b"];
@@ -94,6 +96,7 @@ struct Coordinator {
 pub(super) struct World {
     random: Rng,
     now: Millis,
+    began: Instant,
     /// The chance of a fault, in thousandths.
     pub(super) fault_rate: u32,
     /// The coordinators' log, and the token that fences it.
@@ -145,6 +148,7 @@ impl World {
             fault_rate: random.u32(1..60),
             random,
             now: 1_000_000,
+            began: Instant::now(),
             records: Vec::new(),
             first_offset: 0,
             token: 0,
@@ -250,7 +254,9 @@ impl World {
     pub(super) fn pass(&mut self, time: Millis) {
         self.now += time;
         for coordinator in self.coordinators.values_mut() {
-            coordinator.groups.expire_transactions(self.now);
+            coordinator
+                .groups
+                .expire_transactions(Dates::at(self.now as u64), self.began);
         }
     }
 

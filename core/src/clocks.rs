@@ -1,0 +1,178 @@
+//! The time according to a majority of a log's replicas, so that no single clock makes anything expire.
+//!
+//! A date that replicas share is stored as [`Dates::latest`], and later compared with [`Dates::earliest`].
+//! While a majority of the clocks is right, the true time is between the two, so no age is overstated.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::id::{Nanos, NodeId};
+use crate::limits::VOTER_COUNT_MAX;
+use crate::raft::Membership;
+
+/// A peer's report counts for this long.
+pub(crate) const REPORT_TTL: Nanos = Nanos::from_millis(10_000);
+/// Clocks that differ by less are not called wrong.
+pub(crate) const SKEW_MAX_MS: u64 = 10_000;
+/// A shard reads its wall clock in whole seconds.
+const RESOLUTION_MS: u64 = 1_000;
+
+/// Bounds of the present time, in milliseconds since 1970. They are equal while the clocks agree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Dates {
+    /// A majority of the clocks has reached this time.
+    pub earliest: u64,
+    /// A majority has not passed this time.
+    pub latest: u64,
+    /// More than one clock was compared.
+    pub is_confirmed: bool,
+}
+
+impl Dates {
+    /// The time of a single clock.
+    #[must_use]
+    pub fn at(time: u64) -> Self {
+        Self {
+            earliest: time,
+            latest: time,
+            is_confirmed: false,
+        }
+    }
+
+    /// Bounds that still hold after this time.
+    #[must_use]
+    pub fn after(self, elapsed: Nanos) -> Self {
+        Self {
+            latest: advance(self.latest, elapsed),
+            ..self
+        }
+    }
+
+    /// Whether a stored date came from a clock that was ahead, and should be replaced with `latest`. A single
+    /// clock cannot tell, because it may be behind itself.
+    #[must_use]
+    pub fn is_future(self, date: u64) -> bool {
+        self.is_confirmed && date.saturating_sub(self.latest) > SKEW_MAX_MS
+    }
+}
+
+pub(crate) fn advance(time: u64, elapsed: Nanos) -> u64 {
+    time.saturating_add(elapsed.0 / 1_000_000)
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reading {
+    /// The peer's release does not report its clock.
+    Unsupported,
+    Awaited,
+    /// Its clock showed `time` at some moment since `asked_at`.
+    Taken {
+        time: u64,
+        asked_at: Nanos,
+    },
+}
+
+/// The latest reading of each peer's clock, and when it arrived.
+#[derive(Clone, Debug, Default)]
+pub struct Clocks(pub(crate) BTreeMap<NodeId, (Nanos, Reading)>);
+
+impl Clocks {
+    /// Adds the readings of another shard.
+    pub fn merge(&mut self, other: Self) {
+        for (peer, new) in other.0 {
+            if self.0.get(&peer).is_none_or(|old| old.0 <= new.0) {
+                self.0.insert(peer, new);
+            }
+        }
+    }
+
+    /// What a peer's clock shows at least and at most. A report that was delayed only widens this.
+    pub(crate) fn range(&self, now: Nanos, peer: NodeId) -> Option<(u64, u64)> {
+        let (at, Reading::Taken { time, asked_at }) = *self.0.get(&peer)? else {
+            return None;
+        };
+        (now.since(asked_at) <= REPORT_TTL).then(|| {
+            (
+                advance(time, now.since(at)).saturating_sub(RESOLUTION_MS),
+                advance(time, now.since(asked_at)).saturating_add(RESOLUTION_MS),
+            )
+        })
+    }
+
+    /// The largest value that a quorum has reported.
+    ///
+    /// A replica of an older release reports nothing, and counts like the most cautious of the others. For
+    /// the first seconds that includes silent ones, which may be about to connect.
+    pub(crate) fn reached<T: Copy + Ord>(
+        &self,
+        now: Nanos,
+        members: Membership<'_>,
+        value: impl Fn(NodeId) -> Option<T>,
+    ) -> Option<T> {
+        let older_since = |node: &NodeId| match self.0.get(node) {
+            Some((at, Reading::Unsupported)) => Some(*at),
+            _ => None,
+        };
+        members.reached(|node| {
+            let Some(since) = older_since(&node) else {
+                return value(node);
+            };
+            let others = members
+                .members()
+                .iter()
+                .filter(|it| older_since(it).is_none());
+            let counts = |it: &Option<T>| it.is_some() || now.since(since) < REPORT_TTL;
+            others.map(|it| value(*it)).filter(counts).min()?
+        })
+    }
+
+    /// `own` is this node's wall clock. `None` unless a quorum has reported.
+    pub(crate) fn dates_in(
+        &self,
+        now: Nanos,
+        me: NodeId,
+        own: u64,
+        members: Membership<'_>,
+    ) -> Option<Dates> {
+        let range = |node| match self.range(now, node) {
+            Some((min, max)) if (min..=max).contains(&own) => Some((own, own)),
+            _ if node == me => Some((own, own)),
+            range => range,
+        };
+        let earliest = self.reached(now, members, |it| Some(range(it)?.0))?;
+        let Reverse(latest) = self.reached(now, members, |it| Some(Reverse(range(it)?.1)))?;
+        let is_confirmed =
+            members.is_quorum(|it| range(it).is_some()) && !members.is_quorum(|it| it == me);
+        Some(Dates {
+            earliest,
+            latest,
+            is_confirmed,
+        })
+    }
+
+    /// The time for a log with these voters. Another node may have no links to them, and then goes by the
+    /// peers that it has.
+    #[must_use]
+    pub fn dates(&self, now: Nanos, me: NodeId, own: u64, voters: &[NodeId]) -> Option<Dates> {
+        let of = |nodes: &[NodeId]| self.dates_in(now, me, own, Membership::new(me, nodes));
+        match voters.first().and_then(|_| of(voters)) {
+            None if !voters.contains(&me) => {
+                let heard = self.0.keys().filter(|it| self.range(now, **it).is_some());
+                of(&Vec::from_iter(
+                    heard.copied().take(VOTER_COUNT_MAX - 1).chain([me]),
+                ))
+            }
+            dates => dates,
+        }
+    }
+
+    /// The milliseconds by which `own` is ahead of most peers' clocks; negative if it is behind.
+    pub(crate) fn offset(&self, now: Nanos, own: u64) -> i64 {
+        let ranges = self.0.keys().filter_map(|it| self.range(now, *it));
+        let mut times = Vec::from_iter(ranges.map(|(min, max)| own.min(max).max(min)));
+        times.sort_unstable();
+        let middle = times.get(times.len() / 2);
+        let nearest = middle.map_or(own, |max| own.clamp(times[(times.len() - 1) / 2], *max));
+        own.wrapping_sub(nearest).cast_signed()
+    }
+}

@@ -1,0 +1,118 @@
+//! One node's wrong clock makes nothing expire early, and does not stop retention.
+
+use ringwood_core::clocks::Dates;
+use ringwood_core::id::{GroupId, Nanos};
+use ringwood_core::topology::Retention;
+
+use crate::support::{Cluster, id, ids};
+
+pub(super) const MONTH: i64 = 30 * 86_400;
+const GROUP: GroupId = GroupId(1);
+
+/// Three nodes with a log that keeps records for 20 s, and its leader.
+fn cluster() -> (Cluster, usize) {
+    let mut cluster = Cluster::new(3);
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(|it| it.clock_error = Some(0));
+    cluster.create(&[0, 1, 2]);
+    let limits = Retention {
+        bytes: None,
+        seconds: Some(20),
+    };
+    cluster.alter(GROUP, |log, _| log.retention = Some(limits));
+    cluster.settle();
+    let leader = cluster.leader(GROUP);
+    (cluster, leader)
+}
+
+fn start_after(cluster: &mut Cluster, seconds: usize) -> u64 {
+    cluster.run(seconds * 1000);
+    let leader = cluster.leader(GROUP);
+    cluster.send_fetch(leader, GROUP, 0, 0);
+    cluster.fetch_reply().0.first_offset
+}
+
+/// The time for the log on a node, and the true time.
+fn dates(cluster: &mut Cluster, node: usize) -> (Option<Dates>, u64) {
+    let (now, it) = (cluster.now, &mut cluster.nodes[node]);
+    let right = 1_800_000_000_000 + now.0 / 1_000_000;
+    let own = right.saturating_add_signed(it.clock_error.unwrap() * 1000);
+    let clocks = it.call(|shard, _, _| shard.take_clocks()).unwrap();
+    (clocks.dates(now, id(node), own, &ids(&[0, 1, 2])), right)
+}
+
+#[test]
+fn records_expire_on_time_whichever_clock_is_or_was_wrong() {
+    for (before, after) in [(-MONTH, 0), (0, MONTH), (MONTH, 0), (0, -MONTH)] {
+        for (is_follower, is_third_down) in [(false, false), (false, true), (true, true)] {
+            let case = (before, after, is_follower, is_third_down);
+            let (mut cluster, leader) = cluster();
+            let wrong = (leader + usize::from(is_follower)) % 3;
+            cluster.nodes[wrong].clock_error = Some(before);
+            cluster.fill(GROUP, 0..70);
+            cluster.nodes[wrong].clock_error = Some(after);
+            if is_third_down {
+                cluster.crash((leader + 2) % 3);
+            }
+            assert_eq!(start_after(&mut cluster, 18), 0, "{case:?}");
+            assert_eq!(start_after(&mut cluster, 7), 70, "{case:?}");
+        }
+    }
+}
+
+#[test]
+fn after_restarts_the_dates_of_a_majority_decide() {
+    for (wrong, error) in (0..3).flat_map(|it| [(it, -MONTH), (it, MONTH)]) {
+        let (mut cluster, _) = cluster();
+        cluster.nodes[wrong].clock_error = Some(error);
+        cluster.fill(GROUP, 0..70);
+        cluster.nodes[wrong].clock_error = Some(0);
+        for has_expired in [false, true] {
+            (0..3).for_each(|it| cluster.restart(it));
+            assert_eq!(
+                start_after(&mut cluster, 14) > 0,
+                has_expired,
+                "{wrong} {error}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_true_time_is_within_the_bounds_and_a_wrong_clock_raises_an_alarm() {
+    for (error, text) in [(MONTH, "30 days ahead"), (-MONTH, "30 days behind")] {
+        let (mut cluster, _) = cluster();
+        cluster.nodes[0].clock_error = Some(error);
+        for count in [3, 2] {
+            cluster.run(12_000);
+            for node in 0..count {
+                let (dates, right) = dates(&mut cluster, node);
+                let Dates {
+                    earliest, latest, ..
+                } = dates.unwrap();
+                assert!((earliest..=latest).contains(&right));
+                assert_eq!(latest - earliest < 5_000, count == 3);
+                let has_alarm = !cluster.nodes[node].observe().alarms.is_empty();
+                assert_eq!(has_alarm, node == 0 || count == 2);
+            }
+            assert!(cluster.nodes[0].observe().alarms[0].contains(text));
+            cluster.crash(count - 1);
+        }
+        cluster.run(12_000);
+        assert_eq!(dates(&mut cluster, 0).0, None);
+    }
+}
+
+#[test]
+fn reports_that_waited_for_a_frozen_node_do_not_count() {
+    let (mut cluster, _) = cluster();
+    cluster.run(3_000);
+    // Node 0 reads a turn's frames only in the next, and each peer reports after a pause.
+    for pause in [2_000, 3_600_000] {
+        cluster.now = cluster.now.after(Nanos::from_millis(pause));
+        cluster.run(1);
+    }
+    assert_eq!(dates(&mut cluster, 0).0, None);
+}

@@ -1,0 +1,13 @@
+/* Preloaded, it sets one process's wall clock back by as many days as the file "days-behind" has bytes. */
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+int clock_gettime(clockid_t id, struct timespec *time) {
+    struct stat file;
+    int result = syscall(SYS_clock_gettime, id, time);
+    if (result == 0 && id == CLOCK_REALTIME && stat("days-behind", &file) == 0)
+        time->tv_sec -= file.st_size * 86400;
+    return result;
+}

@@ -1,0 +1,102 @@
+//! A node with a wrong wall clock is reported, and deletes nothing early.
+
+use std::process::Command;
+
+use ringwood_testing::http::scrape;
+use ringwood_testing::{
+    Fleet, eventually, feed, skip_journal_fill, start, succeed, unused_address,
+};
+
+use crate::compat::release;
+
+const TIERED: &str = "--tier --local-retain-for 0s";
+
+fn lead(fleet: &Fleet, logs: &[&str]) {
+    for log in logs {
+        eventually("n3 leads", || {
+            fleet.succeeds(&format!("leader transfer {log} n3 --yes"))
+        });
+    }
+}
+
+fn await_expiry(fleet: &Fleet) {
+    fleet.feed("append brief", "record\n");
+    fleet.await_records("brief", "");
+}
+
+#[test]
+fn a_leader_whose_clock_was_behind_keeps_records_tombstones_and_objects() {
+    let (mut fleet, http) = (Fleet::init(3, "--logs first"), unused_address());
+    let library = fleet.dir("clocks.so");
+    let flags = ["-shared", "-fPIC", "-xc", "-", "-o"];
+    succeed(
+        Command::new("cc").args(flags).arg(&library),
+        include_str!("clocks.c"),
+    );
+    fleet.serve("n1", "--no-balance");
+    fleet.serve("n2", "--no-balance");
+    skip_journal_fill(&fleet.dir("n3"));
+    let mut serve = fleet.command(&format!("serve n3 --spin never --no-balance --http {http}"));
+    fleet
+        .running
+        .insert("n3".into(), start(serve.env("LD_PRELOAD", library)));
+    fleet.await_health();
+    std::fs::create_dir(fleet.dir("archive")).unwrap();
+    fleet.set_archive(fleet.dir("archive").display());
+    fleet.change("log create brief --retain-for 1s");
+    fleet.change("log create plain --retain-for 7d");
+    fleet.change(&format!("log create tiered --retain-for 7d {TIERED}"));
+    fleet.change("log create keyed --retain-for 7d --compact --max-compaction-lag 1ms");
+    lead(&fleet, &["brief", "plain", "tiered", "keyed"]);
+
+    let set_back = |days| std::fs::write(fleet.dir("days-behind"), vec![0; days]).unwrap();
+    set_back(60);
+    fleet.await_alarm("60 days behind");
+    let keyed = [
+        r#"{"key":"a","text":"1"}"#,
+        r#"{"key":"a","null":true}"#,
+        r#"{"key":"b","text":"2"}"#,
+    ];
+    fleet.feed("append keyed --input json", &keyed.join("\n"));
+    fleet.feed("append tiered", "1\n");
+    fleet.feed("append plain", "1\n");
+    for args in ["status", "status -o json"] {
+        let output = feed(&mut fleet.command(args), b"");
+        assert!(String::from_utf8_lossy(&output.stdout).contains("60 days behind"));
+    }
+    eventually("the metric shows it", || {
+        scrape(&http)["ringwood_clock_offset_seconds"] < -59.0 * 86_400.0
+    });
+    fleet.await_eviction("tiered");
+    fleet.await_read("keyed", "it is compacted", |it| it.len() == 2);
+    // The jump starts a segment, which dates the first record.
+    set_back(30);
+    fleet.feed("append plain", "2\n");
+    await_expiry(&fleet);
+    set_back(0);
+    fleet.await_health();
+    await_expiry(&fleet);
+    let count = |log| fleet.run(&format!("read {log} -o json")).lines().count();
+    assert_eq!(["plain", "tiered", "keyed"].map(count), [2, 1, 2]);
+}
+
+#[test]
+fn retention_and_tiering_work_among_nodes_that_report_no_clock() {
+    let Some(old) = release("0.1.3") else {
+        return;
+    };
+    let mut fleet = Fleet::init_with(&old, 3, "--logs first");
+    fleet.serve("n1", "--no-balance");
+    fleet.serve("n2", "--no-balance");
+    fleet.binary = ringwood_testing::current().into();
+    fleet.serve("n3", "--no-balance");
+    fleet.await_health();
+    std::fs::create_dir(fleet.dir("archive")).unwrap();
+    fleet.set_archive(fleet.dir("archive").display());
+    fleet.change("log create brief --retain-for 1s");
+    fleet.change(&format!("log create tiered {TIERED}"));
+    lead(&fleet, &["brief", "tiered"]);
+    fleet.feed("append tiered", "1\n");
+    await_expiry(&fleet);
+    fleet.await_eviction("tiered");
+}
