@@ -220,22 +220,7 @@ impl Archiver {
         let (chain, limits) = (Chain::new(host, it.head, it.start), tier.limits());
         let mut oldest = chain.find(|link| !tier.has_expired(&it, link)).await?;
         if oldest.is_some_and(|link| tier.is_future(&link)) {
-            // Its records are at least as old as those of any later object, and were there when first seen.
-            let (mut links, mut time) = (chain.all().await?, tier.next_time().unwrap_or(u64::MAX));
-            let (seen_number, seen_at) = *self.seen.get_or_insert((it.head.last.number, time));
-            for link in links.iter_mut().rev() {
-                if link.number <= seen_number {
-                    time = time.min(seen_at);
-                }
-                time = time.min(link.time);
-                if tier.is_future(link) {
-                    link.time = time;
-                }
-            }
-            oldest = links.into_iter().find(|link| !tier.has_expired(&it, link));
-            if oldest.is_none_or(|link| link.number > seen_number) {
-                self.seen = None;
-            }
+            oldest = self.oldest_after_redating(tier, &it, chain.all().await?);
         }
         let (start, position) = match oldest {
             Some(link) => (link.first, link.position),
@@ -248,6 +233,32 @@ impl Archiver {
         });
         self.oldest = oldest.map(|link| (link, limits));
         Ok(())
+    }
+
+    /// The first object that has not expired, if some have dates in the future. The records of such an object
+    /// are at least as old as those of any later one, and existed when this archiver first saw it.
+    fn oldest_after_redating(
+        &mut self,
+        tier: &Tier,
+        it: &Archived,
+        mut links: Vec<Link>,
+    ) -> Option<Link> {
+        let mut time = tier.next_time().unwrap_or(u64::MAX);
+        let (seen_number, seen_at) = *self.seen.get_or_insert((it.head.last.number, time));
+        for link in links.iter_mut().rev() {
+            if link.number <= seen_number {
+                time = time.min(seen_at);
+            }
+            time = time.min(link.time);
+            if tier.is_future(link) {
+                link.time = time;
+            }
+        }
+        let oldest = links.into_iter().find(|link| !tier.has_expired(it, link));
+        if oldest.is_some_and(|link| link.number > seen_number) {
+            self.seen = None;
+        }
+        oldest
     }
 
     fn wants_sweep(&self, tier: &Tier, now: u64) -> bool {

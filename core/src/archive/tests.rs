@@ -6,14 +6,20 @@ use std::task::{Context, Poll, Waker};
 
 use super::object::{Footer, SERIES_LENGTH};
 use super::*;
+use crate::clocks::Dates;
+use crate::id::GroupId;
 use crate::log::block::Block;
 use crate::log::block::message::Message;
 use crate::log::test_rng::Rng;
+use crate::topology::{Log, Retention};
 
 #[derive(Default)]
 struct Store {
     objects: BTreeMap<u64, Bytes>,
     read_count: Cell<usize>,
+    /// The date of the next object, if not the default.
+    time: Option<u64>,
+    offered_start: Cell<u64>,
 }
 
 impl Objects for Store {
@@ -25,6 +31,36 @@ impl Objects for Store {
         Ok(object.map_or_else(Bytes::new, |it| {
             it.slice(range.start as usize..range.end as usize)
         }))
+    }
+}
+
+/// It supports only expiry.
+impl Host for Store {
+    fn now(&self) -> u64 {
+        0
+    }
+    fn random(&self) -> u64 {
+        0
+    }
+    async fn fill(&self, _: &mut Builder, _: u64) -> Result<bool, ()> {
+        Err(())
+    }
+    async fn put(&self, _: &str, _: Vec<u8>) -> Result<(), ()> {
+        Err(())
+    }
+    async fn list(&self) -> Result<Vec<String>, ()> {
+        Err(())
+    }
+    async fn delete(&self, _: &str) -> Result<(), ()> {
+        Err(())
+    }
+    async fn check_claim(&self) -> Result<(), ()> {
+        Err(())
+    }
+    fn offer(&self, offer: Offer) {
+        if let Offer::Expired { start, .. } = offer {
+            self.offered_start.set(start);
+        }
     }
 }
 
@@ -45,7 +81,10 @@ fn extend(store: &mut Store, head: Option<Head>, start: u64) -> Head {
     let number = head.map_or(0, |it| it.last.number + 1);
     let mut builder = Builder::new(2 * number, 1);
     builder.push(&Block::check(&block(number)).unwrap());
-    let (bytes, head) = writer.unwrap_or_default().finish(builder, 3, 0xab, 9);
+    let (bytes, head) =
+        writer
+            .unwrap_or_default()
+            .finish(builder, 3, 0xab, store.time.unwrap_or(9));
     store.objects.insert(number, bytes.into());
     head
 }
@@ -129,5 +168,43 @@ fn only_names_of_objects_are_recognised() {
             ['x', '-', '/', 'é'][rng.below(4) as usize],
         );
         assert_eq!(Name::parse(&text), None, "{text}");
+    }
+}
+
+#[test]
+fn an_object_with_a_date_in_the_future_expires_with_a_later_one_or_after_a_period() {
+    let (mut store, mut head, mut archiver) = (Store::default(), None, Archiver::new(1));
+    for time in [1 << 40, 1000, 1 << 40, 1 << 40] {
+        store.time = Some(time);
+        head = Some(extend(&mut store, head, 0));
+    }
+    let retention = Some(Retention {
+        bytes: None,
+        seconds: Some(100),
+    });
+    for (now, start) in [(1050, 0), (1100, 0), (1101, 4), (1150, 4), (1151, 8)] {
+        let tier = Tier {
+            group: GroupId(1),
+            log: Log {
+                retention,
+                ..Log::default()
+            }
+            .into(),
+            era: 3,
+            archived: head.map(|head| Archived {
+                start: 0,
+                position: 0,
+                head,
+            }),
+            dates: Some(Dates {
+                is_confirmed: true,
+                ..Dates::at(now * 1000)
+            }),
+            pending: 8..8,
+            pending_size: 0,
+            is_urgent: false,
+        };
+        _ = finish(archiver.step(&store, &tier));
+        assert_eq!(store.offered_start.get(), start, "at {now}");
     }
 }

@@ -65,7 +65,7 @@ fn a_leader_whose_clock_was_behind_keeps_records_tombstones_and_objects() {
         assert!(String::from_utf8_lossy(&output.stdout).contains("60 days behind"));
     }
     eventually("the metric shows it", || {
-        scrape(&http)["ringwood_clock_offset_seconds"] < -59.0 * 86_400.0
+        scrape(&http)["clock_offset_seconds"] < -59.0 * 86_400.0
     });
     fleet.await_eviction("tiered");
     fleet.await_read("keyed", "it is compacted", |it| it.len() == 2);

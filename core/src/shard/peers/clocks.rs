@@ -16,9 +16,17 @@ pub(super) struct ClockLink {
 }
 
 impl Peers<'_> {
-    /// A peer's control connection is accepted, with this wire version.
-    pub(super) fn open_clock_link(&mut self, peer: NodeId, connection: ConnectionId, version: u8) {
-        let reading = if version >= v2::VERSION_5 {
+    /// A peer's connection is accepted, with this wire version.
+    pub(super) fn open_clock_link(
+        &mut self,
+        peer: NodeId,
+        connection: ConnectionId,
+        lane: Lane,
+        version: u8,
+    ) {
+        let reading = if version < v2::VERSION_5 {
+            Reading::Unsupported
+        } else if lane == Lane::Control {
             self.peers.clock_links.insert(
                 peer,
                 ClockLink {
@@ -28,7 +36,7 @@ impl Peers<'_> {
             );
             Reading::Awaited
         } else {
-            Reading::Unsupported
+            return;
         };
         self.cx.clocks.0.insert(peer, (self.cx.now, reading));
         self.peers.has_clock_news = true;

@@ -145,10 +145,8 @@ impl Peers<'_> {
                 let through = Lsn(hello.heard_through);
                 let heard = (through, hello.heard_life);
                 self.on_durability_report(node, heard);
-                if lane == Lane::Control {
-                    let (_, own) = self.peers.handshake.versions(lane, self.cx.topology.level);
-                    self.open_clock_link(node, connection, hello.version_max.min(own));
-                }
+                let (_, own) = self.peers.handshake.versions(lane, self.cx.topology.level);
+                self.open_clock_link(node, connection, lane, hello.version_max.min(own));
             }
             Ok(Party::Replaced(_) | Party::Refused) => {
                 unreachable!("a new session is a client or a peer")

@@ -264,8 +264,9 @@ impl Requests<'_> {
             let sampled = expiry.advance(self.cx.now, end, age, step);
             let own = sampled.max(dated.unwrap_or_default());
             kept = kept.max(self.old_for_majority(slot, seconds, own, is_local));
-            // The peers may lack a limit from this node's options. Samples need no wall clock.
-            if is_own_limit {
+            // The peers may lack a limit from this node's options. Samples need no wall clock,
+            // and an age of 0 needs no clock at all.
+            if is_own_limit || seconds == 0 {
                 kept = kept.max(Some(sampled));
             }
         }

@@ -179,7 +179,14 @@ impl Oracle {
     /// See [`TrimHistory::check_ages`].
     pub(crate) fn check_ages(&mut self, now: Nanos) {
         for record in &mut self.records {
-            record.trim_history.check_ages(now);
+            // A single replica has only its own clock.
+            if record
+                .configurations
+                .values()
+                .all(|it| it.voters().len() > 1)
+            {
+                record.trim_history.check_ages(now);
+            }
         }
     }
 

@@ -133,7 +133,7 @@ fn bounds(swarm: &Swarm) -> Retention {
 }
 
 /// A node's wall-clock time, with a fixed skew of up to 30 seconds. One of several nodes is also a month
-/// behind, right or a month ahead, which changes every second or every minute.
+/// behind, right and a month ahead in turn, for a second or a tenth of the run each.
 pub(crate) fn date(swarm: &Swarm, node: Party, now: Nanos) -> UnixSeconds {
     let offset = hash(swarm.seed ^ node as u64) % 30;
     let (seconds, choice) = (now.0 / 1_000_000_000, hash(!swarm.seed));
@@ -141,8 +141,8 @@ pub(crate) fn date(swarm: &Swarm, node: Party, now: Nanos) -> UnixSeconds {
     if swarm.node_count == 1 || (choice / 2) as usize % swarm.node_count != node {
         return UnixSeconds(date);
     }
-    let period = seconds / [1, 60][choice as usize % 2];
-    UnixSeconds(date - MONTH + hash(choice ^ period) % 3 * MONTH)
+    let period = seconds / [1, 1 + swarm.fault_span.0 / 10_000_000_000][choice as usize % 2];
+    UnixSeconds(date - MONTH + (hash(choice) % 3 + period) % 3 * MONTH)
 }
 
 /// May schedule a crash within the next few steps, to interrupt a snapshot installation that has just begun.
