@@ -51,6 +51,8 @@ impl Instrument {
             | Bug::FullFollowerMissesTrim
             | Bug::NoOpNotRetried
             | Bug::UnstorableRecordsBlockTrim => None,
+            // Caught by longer runs, in `core/tests/it/seeds.rs`.
+            Bug::OneClockExpiresRecords => None,
             Bug::RemovedNodeRaisesTerm => Some(Self::Members),
             Bug::StaleVoteCounted
             | Bug::VoteClearedOnStepDown

@@ -15,6 +15,7 @@ use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ringwood_core::bugs::{self, Bug};
 use ringwood_core::id::Nanos;
 use ringwood_core::sim::{self, Failure, Marks, Report, Swarm};
 
@@ -285,4 +286,29 @@ fn a_seed_replays_in_another_build() {
         assert_ne!(kind, profile, "both builds have the same profile");
         assert_eq!(sums(), expected, "the digests differ between builds");
     }
+}
+
+#[test]
+fn a_wrong_wall_clock_expires_records_early_only_if_a_leader_trusts_it() {
+    // Few quick seeds have an age limit and last long enough for a clock to jump. Odd ones have no operator.
+    let span = Nanos::from_millis(3_200);
+    let swarms = (1..)
+        .step_by(2)
+        .map(Swarm::new)
+        .filter(|it| it.node_count == 3 && it.retained_age_s > 1);
+    let mut swarms = swarms.take(40).map(|it| Swarm {
+        burst_span: span,
+        burst_every: span,
+        fault_span: span,
+        trim_per_mille: 0,
+        clock_jump: 0,
+        append_every: Nanos::from_millis(20),
+        ..it
+    });
+    bugs::inject(Some(Bug::OneClockExpiresRecords));
+    let caught = swarms.find(|swarm| {
+        sim::run(swarm, None).is_err_and(|it| it.to_string().contains("expires before its time"))
+    });
+    bugs::inject(None);
+    assert!(play(&caught.expect("the bug is caught")).is_ok());
 }
