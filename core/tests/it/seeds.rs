@@ -292,7 +292,7 @@ fn a_seed_replays_in_another_build() {
 fn a_wrong_wall_clock_expires_records_early_only_if_a_leader_trusts_it() {
     // Few quick seeds have an age limit and last long enough for a clock to jump. Odd ones have no operator.
     let span = Nanos::from_millis(3_200);
-    let swarms = (1..)
+    let swarms = (3_579..)
         .step_by(2)
         .map(Swarm::new)
         .filter(|it| it.node_count == 3 && it.retained_age_s > 1);

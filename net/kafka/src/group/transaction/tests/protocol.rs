@@ -25,7 +25,7 @@ impl Rig {
         Self {
             groups: Groups::default(),
             log: Vec::new(),
-            now: 1_000_000,
+            now: 1 << 40,
             began: Instant::now(),
             connection: 1,
         }
