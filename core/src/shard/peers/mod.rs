@@ -3,6 +3,7 @@
 //! A peer's messages count only after its identity is verified and durable here.
 
 mod cluster;
+mod clocks;
 mod connections;
 mod durability;
 mod handshake;
@@ -16,7 +17,7 @@ pub(super) use liveness::{ELECTION_MAX, ELECTION_MIN, PeerTimings};
 pub(super) use pins::Identities;
 pub(super) use session::{Party, gate_of};
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Effect;
 use super::common::Context;
@@ -52,6 +53,9 @@ pub(super) struct PeersState {
     identities: Identities,
     cluster: cluster::Knowledge,
     reports: DurabilityReports,
+    clock_links: BTreeMap<NodeId, clocks::ClockLink>,
+    /// The node's other threads should get the readings of the peers' clocks.
+    pub(super) has_clock_news: bool,
     events: VecDeque<PeerEvent>,
     /// The number of corrupt frames from peers, and until when it is an alarm.
     faults: (u64, Nanos),
@@ -71,6 +75,8 @@ impl PeersState {
             liveness: Liveness::new(now),
             reports: DurabilityReports::default(),
             nodes: Vec::new(),
+            clock_links: BTreeMap::new(),
+            has_clock_news: false,
             metadata: Metadata::default(),
             sessions: Sessions::default(),
             handshake,
