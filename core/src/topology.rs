@@ -382,6 +382,17 @@ pub struct ReplicaSummary {
     pub is_leader: bool,
     /// It is neither unsure nor diverged, so it can count toward a quorum.
     pub is_healthy: bool,
+    /// A transaction is open in it. Release 0.1.3 does not report that.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_open_transaction: bool,
+}
+
+/// The Kafka topic of which a log with this name is a partition, once the partitions before it exist.
+#[must_use]
+pub fn topic_of(log: &str) -> Option<&str> {
+    let (topic, index) = log.rsplit_once('-')?;
+    let is_canonical = index == "0" || !index.starts_with(['0', '+']);
+    (is_canonical && index.parse::<i32>().is_ok()).then_some(topic)
 }
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {

@@ -61,6 +61,11 @@ impl Notices {
         }
     }
 
+    /// Whether a line that can wait would leave room for those that cannot.
+    pub(crate) fn has_room(&self) -> bool {
+        self.sender.len() < NOTICE_COUNT_MAX / 4
+    }
+
     pub(crate) fn notifier(&self) -> Notifier {
         Notifier(self.sender.clone())
     }

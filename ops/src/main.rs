@@ -56,7 +56,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Verb::Op(args) => admin::op::run(args, &global).await,
         Verb::Cluster(args) => admin::cluster::run(args, &global).await,
         Verb::User(args) => admin::user::run(args, &global).await,
-        Verb::Cert(args) => cert::run(args),
+        Verb::Cert(args) => cert::run(args, &global).await,
         Verb::Profile(args) => command::profile::run(args, &global),
         Verb::Lease(args) => lease::run(args, &global).await,
         Verb::Elect(args) => return elect::run(args, &global).await,

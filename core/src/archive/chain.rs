@@ -128,8 +128,18 @@ impl<'a, O: Objects> Chain<'a, O> {
         }
     }
 
-    /// The wanted block, and further ones up to `size_max`. It is empty if no object has that block.
+    /// The wanted block, and further ones up to `size_max`. It is empty if no object has that block, or if
+    /// it is a fragment of records that all lie before the start.
     pub async fn read(&self, want: Want, size_max: u32) -> Outcome<Bytes, O> {
+        let first = |bytes: &[u8]| BlockHeader::read(bytes).ok().map(|it| it.first_offset.0);
+        let bytes = self.read_stored(want, size_max).await?;
+        let is_trimmed = matches!(want, Want::Fragment(_))
+            && first(&bytes).is_some_and(|it| it < self.start)
+            && first(&bytes) != first(&self.read_stored(Want::Offset(self.start), 1).await?);
+        Ok(if is_trimmed { Bytes::new() } else { bytes })
+    }
+
+    async fn read_stored(&self, want: Want, size_max: u32) -> Outcome<Bytes, O> {
         let Some((link, pieces)) = self.locate(want).await? else {
             return Ok(Bytes::new());
         };

@@ -67,7 +67,8 @@ pub enum Change {
         /// What the user may do.
         grants: Vec<Grant>,
     },
-    /// Removes exactly these grants.
+    /// Removes these grants. A prefix of topics also removes the same prefix of logs, as which it is stored
+    /// below feature level 4. A prefix of logs that the user lacks removes that of topics.
     Revoke {
         /// The user.
         user: String,
@@ -109,6 +110,9 @@ pub enum Change {
     /// Makes all of these changes, or none.
     #[doc(hidden)]
     Access(Vec<AccessChange>),
+    /// Kafka's throttle, which takes the place of the limit of `LimitMoveRate` until it is lifted.
+    #[doc(hidden)]
+    ThrottleMoves(Option<u64>),
 }
 
 impl Change {
@@ -130,6 +134,27 @@ impl Change {
                 .needs_level_3()
                 .then_some("tiered and restored logs"),
         }
+    }
+
+    /// The part of it that needs feature level 4. A node of an earlier release might grant more than it says.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn level_4_feature(&self) -> Option<&'static str> {
+        match self {
+            Self::Grant { grants, .. } => grants.iter().find_map(Grant::level_4_feature),
+            Self::Revoke { grants, .. } => grants
+                .iter()
+                .filter(|it| it.is_exact)
+                .find_map(Grant::level_4_feature),
+            Self::ThrottleMoves(_) => Some("separate throttles"),
+            _ => self.revokes_certificate().then_some("revoked certificates"),
+        }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn revokes_certificate(&self) -> bool {
+        matches!(self, Self::Access(all) if all.iter().any(|it| matches!(it, AccessChange::RevokeCertificate(_))))
     }
 
     /// Makes `CreateLogs` or `AlterLogs` also change the topic settings of the first log that it names.

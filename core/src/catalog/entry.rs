@@ -164,6 +164,10 @@ pub enum Edit {
     LimitMoveRate {
         bytes_per_second: Option<u64>,
     },
+    /// From level 4 on.
+    ThrottleMoves {
+        bytes_per_second: Option<u64>,
+    },
     /// From level 3 on.
     SetArchive {
         location: String,

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::access::CertificateId;
+
 const DAY: i64 = 86_400;
 const NOTICE_SECONDS: i64 = 30 * DAY;
 /// Longer, because a new CA needs new certificates for every node and user.
@@ -14,6 +16,9 @@ pub struct Expiry {
     pub at: i64,
     /// Warnings start at this time.
     pub warn_at: i64,
+    /// Which node's or user's certificate it is. Release 0.1.3 does not report that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<CertificateId>,
 }
 
 impl Expiry {
@@ -23,6 +28,7 @@ impl Expiry {
         Self {
             at: end,
             warn_at: end - notice.min((end - start) / 5),
+            id: None,
         }
     }
 

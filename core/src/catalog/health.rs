@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::access::CertificateId;
 use super::change::listed;
 use super::{Catalog, Check, Disk, Obstacle, Refusal};
 use crate::id::{GroupId, NodeId};
@@ -24,6 +25,10 @@ pub struct Health {
     pub disks: BTreeMap<NodeId, Disk>,
     /// What running nodes report. It explains waits, and does not affect plans.
     pub obstacles: BTreeMap<NodeId, Vec<Obstacle>>,
+    /// The logs in which a transaction is open, according to their leaders.
+    pub transacting: BTreeSet<GroupId>,
+    /// The certificate that each node uses.
+    pub certificates: BTreeMap<NodeId, CertificateId>,
 }
 
 impl Health {
@@ -34,6 +39,9 @@ impl Health {
             *size = replica.size.max(*size);
             if replica.is_leader {
                 self.leaders.insert(replica.group, node);
+                if replica.has_open_transaction {
+                    self.transacting.insert(replica.group);
+                }
             }
             if !replica.is_healthy {
                 self.unfit.insert((replica.group, node));

@@ -53,7 +53,7 @@ pub use self::health::Health;
 use self::moves::{Move, Running};
 pub use self::recover::Recovery;
 use self::request::Decisions;
-pub use self::settings::SettingChanges;
+pub use self::settings::{SettingChanges, in_sync_warning};
 pub use self::view::{LogView, MemberState, MemberView, Operation, OperationState, Overview};
 pub use self::wait::{Obstacle, Wait};
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
@@ -91,6 +91,9 @@ pub struct Catalog {
     running: Option<Running>,
     history: VecDeque<Operation>,
     replace_dead_after_ms: Option<u64>,
+    /// The operator's limit for moves, while Kafka's throttle takes its place in the topology. From level 4 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    suspended_move_rate: Option<MoveRate>,
     /// The revision from which the latest recovery started.
     recovered_from: u64,
     /// `offset` is unknown, because a recovery made this state offline.
@@ -101,6 +104,11 @@ pub struct Catalog {
     policy: Arc<Policy>,
     #[serde(default, skip_serializing_if = "is_default")]
     decisions: Decisions,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct MoveRate {
+    limit: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,6 +150,7 @@ impl Catalog {
             running: None,
             history: VecDeque::new(),
             replace_dead_after_ms: None,
+            suspended_move_rate: None,
             recovered_from: 0,
             is_detached: false,
             leases: Leases::default(),
@@ -513,7 +522,14 @@ impl Catalog {
                 return Ok(Outcome::Done);
             }
             Edit::LimitMoveRate { bytes_per_second } => {
-                self.topology.move_rate_limit = bytes_per_second
+                self.topology.move_rate_limit = bytes_per_second;
+                self.suspended_move_rate = None;
+            }
+            Edit::ThrottleMoves { bytes_per_second } => {
+                let limit = self.topology.move_rate_limit;
+                let own = self.suspended_move_rate.unwrap_or(MoveRate { limit });
+                self.topology.move_rate_limit = bytes_per_second.or(own.limit);
+                self.suspended_move_rate = bytes_per_second.and(Some(own));
             }
             Edit::SetArchive {
                 location,

@@ -216,6 +216,7 @@ fn change_subjects(change: &Change) -> Vec<Subject> {
         | Change::SetShards(_)
         | Change::ReplaceDeadAfter(_)
         | Change::LimitMoveRate(_)
+        | Change::ThrottleMoves(_)
         | Change::SetArchive(..)
         | Change::TakeOverArchive
         | Change::Cancel(_)

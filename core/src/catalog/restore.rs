@@ -34,6 +34,7 @@ impl Catalog {
         // The cluster id already distinguishes it from earlier clusters.
         new.instance = 1;
         new.replace_dead_after_ms = self.replace_dead_after_ms;
+        new.suspended_move_rate = self.suspended_move_rate;
         new.policy = Arc::clone(&self.policy);
         let revoked = &mut Arc::make_mut(&mut new.policy).removed_nodes;
         revoked.retain(|name| nodes.iter().all(|it| it.name != *name));

@@ -1,4 +1,4 @@
-//! The settings of Kafka topics: text pairs that the catalog stores with a log, and does not interpret.
+//! The settings of Kafka topics: text pairs that the catalog stores with a log, and does not act on.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +19,16 @@ const PAIR_OVERHEAD: usize = 6;
 pub(super) type Settings = BTreeMap<String, String>;
 /// New values by name. `None` removes a setting.
 pub type SettingChanges = BTreeMap<String, Option<String>>;
+
+/// A warning if a topic's settings ask for more copies than the majority that acknowledges a write.
+#[must_use]
+pub fn in_sync_warning(settings: &Settings, voter_count: usize) -> Option<String> {
+    let wanted: usize = settings.get("min.insync.replicas")?.trim().parse().ok()?;
+    let majority = voter_count / 2 + 1;
+    (wanted > majority).then(|| format!(
+        "min.insync.replicas={wanted} is not honoured: a write is acknowledged once it is on the disks of a majority of the replicas, {majority} of {voter_count}"
+    ))
+}
 
 pub(super) fn changed(mut settings: Settings, changes: &SettingChanges) -> Settings {
     for (name, value) in changes {

@@ -98,7 +98,9 @@ impl Shard {
                 Purpose::Relocation => {
                     borrow!(self, Storage).on_relocation_read(slot, result, &self.repair)
                 }
-                Purpose::Fragment(it) => self.requests().on_fragment_read(slot, &it, result),
+                Purpose::Fragment(it, step) => {
+                    self.requests().on_fragment_read(slot, &it, step, result)
+                }
                 Purpose::Scrub => self.repair().on_scrub_read(slot, &result),
                 Purpose::Compare(report) => self.repair().on_compare_read(slot, report, &result),
             },

@@ -41,6 +41,7 @@ impl Shard {
                 commit: group.raft().commit(),
                 is_leader: group.raft().is_leader(),
                 is_healthy: !group.is_stopped() && !group.raft().doubt().is_any(),
+                has_open_transaction: !group.producers().state().transactions.open.is_empty(),
             })
             .collect()
     }

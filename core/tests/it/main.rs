@@ -1,5 +1,6 @@
 //! Tests of the core from outside, in one binary.
 
+mod access;
 mod crash;
 mod environment;
 mod frame;

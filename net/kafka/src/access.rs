@@ -4,11 +4,11 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ringwood_core::catalog::access::acl::{Acl, CLUSTER_NAME};
 pub(crate) use ringwood_core::catalog::access::acl::{Kind, Operation};
-use ringwood_core::catalog::access::{Need, Policy, Principal};
+use ringwood_core::catalog::access::{Certificate, Need, Policy, Principal, Verifier};
 use ringwood_net::client::Client;
 use ringwood_net::security::Security;
 use ringwood_net::security::audit::{self, Actor};
@@ -22,6 +22,30 @@ use crate::names::OFFSETS_TOPIC;
 use crate::port::Port;
 use crate::wire::Code;
 
+/// What a client has logged in with.
+#[derive(Clone)]
+pub(crate) enum Proof {
+    /// Plaintext, or a token.
+    None,
+    Certificate(Certificate),
+    Scram(Verifier),
+    Plain(Verifier),
+}
+
+impl Proof {
+    /// Whether it has been neither revoked nor replaced.
+    fn holds(&self, policy: &Policy, principal: &Principal) -> bool {
+        match (self, principal) {
+            (Self::Certificate(it), _) => !policy.is_revoked(it.id),
+            (Self::Scram(it), Principal::User(name)) => {
+                policy.verifier(name, &it.mechanism) == Some(it)
+            }
+            (Self::Plain(it), Principal::User(name)) => policy.latest_verifier(name) == Some(it),
+            _ => true,
+        }
+    }
+}
+
 /// An authenticated client. Every check uses the grants and ACLs of that moment.
 #[derive(Clone)]
 pub(crate) struct User {
@@ -33,6 +57,8 @@ pub(crate) struct User {
     pub(crate) port: Arc<Port>,
     /// The [`Policy::serial`] under which its credentials were checked.
     serial: Option<u64>,
+    /// With whether a check has found that it no longer holds.
+    proof: Arc<(Proof, AtomicBool)>,
     actor: Arc<Actor>,
     security: Security,
 }
@@ -56,6 +82,7 @@ impl User {
     pub(crate) fn new(
         principal: Principal,
         serial: Option<u64>,
+        proof: Proof,
         peer: IpAddr,
         port: &Arc<Port>,
         security: &Security,
@@ -68,6 +95,7 @@ impl User {
                 _ => Owner::Anonymous,
             },
             serial,
+            proof: Arc::new((proof, AtomicBool::new(false))),
             actor: Arc::new(actor(Some(&principal), peer)),
             principal: Arc::new(principal),
             port: Arc::clone(port),
@@ -82,7 +110,17 @@ impl User {
         let policy = self.security.policy();
         let is_replaced =
             matches!(&*self.principal, Principal::User(it) if policy.serial(it) != self.serial);
+        if !is_replaced && !self.proof.0.holds(&policy, &self.principal) {
+            self.proof.1.store(true, Ordering::Relaxed);
+            return false;
+        }
         !is_replaced && test(&policy, &self.principal)
+    }
+
+    /// Whether a check has failed for its old password or certificate. The client may have a new one, and
+    /// would take a denial as final, so it gets no reply.
+    pub(crate) fn must_log_in_again(&self) -> bool {
+        self.proof.1.load(Ordering::Relaxed)
     }
 
     pub(crate) fn report_denial(&self, what: impl std::fmt::Display) {
@@ -185,10 +223,8 @@ impl User {
         }
     }
 
-    /// It takes a grant to read, or an ACL to describe.
     pub(crate) fn sees_offsets(&self, topic: &str) -> bool {
-        self.on_topic(Read, topic)
-            || self.test(|policy, it| policy.permits_by_acl(it, Describe, Kind::Topic, topic))
+        self.test(|policy, it| policy.permits_offsets(it, topic))
     }
 
     pub(crate) fn check_offsets(&self, topic: &str) -> Result<(), Code> {

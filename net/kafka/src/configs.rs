@@ -9,6 +9,7 @@ use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult as Entry, DescribeConfigsResult, DescribeConfigsSynonym,
 };
 use kafka_protocol::messages::{AlterConfigsResponse, DescribeConfigsResponse};
+use ringwood_core::catalog::in_sync_warning;
 
 use crate::Broker;
 use crate::access::{Operation, User};
@@ -32,9 +33,16 @@ fn entry(name: &str, value: &str, kind: Kind) -> Entry {
 /// All settings of a topic with this many voters.
 pub(crate) fn topic_entries(set: &Settings, voter_count: usize, has_spare: bool) -> Vec<Entry> {
     let in_sync_min = settings::in_sync_min(voter_count, has_spare);
+    let warning = in_sync_warning(set, voter_count);
     let entries = settings::with_defaults(set, in_sync_min).map(|(name, value, kind)| {
         match set.contains_key(name) {
-            true => entry(name, &value, kind).with_config_source(SOURCE_TOPIC),
+            true => {
+                let warning = warning
+                    .as_deref()
+                    .filter(|_| name == settings::MIN_INSYNC_REPLICAS);
+                let entry = entry(name, &value, kind).with_config_source(SOURCE_TOPIC);
+                entry.with_documentation(warning.map(text))
+            }
             false => entry(name, &value, kind),
         }
     });

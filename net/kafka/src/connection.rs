@@ -2,6 +2,7 @@
 //! soon as it arrives; any other is decoded only in its turn.
 
 mod enlist;
+mod incoming;
 
 use std::cell::Cell;
 use std::net::IpAddr;
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use self::enlist::Enlisted;
+use self::incoming::Incoming;
 use crate::Broker;
 use crate::access::User;
 use crate::dispatch::{api_versions, is_change};
@@ -111,8 +113,11 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login) -> Opt
             .ok()
             .filter(|count| *count > 0)?;
     }
+    let (reader, writer) = stream.split();
+    let incoming = &Incoming(reader.into());
     match config {
         Some(config) if first == [HANDSHAKE_RECORD] => {
+            let stream = tokio::io::join(incoming, writer);
             let accepted = Box::pin(TlsAcceptor::from(config).accept(stream)).await;
             let stream = accepted
                 .map_err(|error| {
@@ -123,15 +128,15 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login) -> Opt
             if login.port.accepts(Method::Certificate, security) {
                 security.await_policy().await;
                 let chain = stream.get_ref().1.peer_certificates();
-                login.set_principal(broker, security.principal(chain.unwrap_or_default()));
+                let (principal, certificate) = security.holder(chain.unwrap_or_default()).unzip();
+                login.set_principal(broker, principal, certificate);
             }
             let (reader, writer) = tokio::io::split(stream);
-            serve_requests(broker, reader, writer, login).await;
+            serve_requests(broker, incoming, reader, writer, login).await;
         }
         _ if login.port.accepts(Method::Plaintext, security) => {
-            login.set_principal(broker, Some(Principal::Anonymous));
-            let (reader, writer) = stream.split();
-            serve_requests(broker, reader, writer, login).await;
+            login.set_principal(broker, Some(Principal::Anonymous), None);
+            serve_requests(broker, incoming, incoming, writer, login).await;
         }
         _ => {
             login.report(broker, "plaintext was sent to a port that requires TLS; set security.protocol to SSL or SASL_SSL");
@@ -146,6 +151,7 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login) -> Opt
 /// Any protocol error closes the connection, as it does in Kafka.
 async fn serve_requests(
     broker: &Broker,
+    incoming: &Incoming<'_>,
     reader: impl AsyncRead + Unpin,
     writer: impl AsyncWrite + Unpin,
     login: Login,
@@ -160,7 +166,7 @@ async fn serve_requests(
     let (queue, queued) = mpsc::channel(PIPELINE_COUNT_MAX);
     let (connected, disconnected) = oneshot::channel::<()>();
     let receive = async {
-        connection.receive(reader, login, queue).await;
+        connection.receive(incoming, reader, login, queue).await;
         drop(connected);
         // The client may have closed only its own direction.
         sleep(TRANSFER_TIMEOUT).await;
@@ -191,6 +197,7 @@ impl Connection<'_> {
 
     async fn receive<'a>(
         &'a self,
+        incoming: &Incoming<'_>,
         reader: impl AsyncRead + Unpin,
         mut login: Login,
         queue: mpsc::Sender<Box<Queued<'a>>>,
@@ -216,7 +223,7 @@ impl Connection<'_> {
             let head = &mut [0; HEAD_SIZE][..size.min(HEAD_SIZE)];
             self.transfer(&owner, 0, reader.read_exact(head)).await?;
             login.on_request(head, size);
-            let mut metered = None;
+            let (mut metered, mut was_held) = (None, false);
             if let Some((direction, client)) = classify(head).filter(|_| !is_token) {
                 let (user, start) = (login.user(broker)?, Instant::now());
                 self.is_admitting.set(true);
@@ -228,6 +235,7 @@ impl Connection<'_> {
                 if held.as_millis() > 0 {
                     producer.on_held(held);
                     login.held += held;
+                    was_held = true;
                 }
             }
             let reserved = if is_token { size.min(ALLOWANCE) } else { size };
@@ -245,6 +253,12 @@ impl Connection<'_> {
                 ApiKey::ApiVersions => Work::ApiVersions,
                 ApiKey::Produce | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
                     match self.decode(&header, &mut body)? {
+                        // Its client has given up on it, and may have sent it again.
+                        Request::Produce(it)
+                            if was_held && it.acks != 0 && incoming.is_closed() =>
+                        {
+                            return None;
+                        }
                         Request::Produce(mut request) => {
                             request.follows_leaders &= broker.survey.is_everywhere(&self.port.name);
                             let user = login.user(broker)?;
@@ -403,7 +417,7 @@ impl Connection<'_> {
                     tokio::select! {
                         biased;
                         _ = &mut disconnected, if is_change(header.key) => return None,
-                        frame = Box::pin(answer) => frame?,
+                        frame = Box::pin(answer) => frame.filter(|_| !user.must_log_in_again())?,
                     }
                 }
             };

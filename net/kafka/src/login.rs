@@ -12,12 +12,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse, SaslHandshakeResponse};
-use ringwood_core::catalog::access::{Policy, TOKEN_USER_PREFIX};
+use ringwood_core::catalog::access::{Certificate, Policy, TOKEN_USER_PREFIX};
+use ringwood_net::clock;
 use ringwood_net::security::Principal;
 use ringwood_net::security::audit::Kind;
 use tokio::time::sleep;
 
-use crate::access::{User, actor};
+use crate::access::{Proof, User, actor};
 use crate::memory::{Charge, Owner};
 use crate::port::{Method, Port};
 use crate::scram::{self, Challenge, MECHANISMS, Mechanism};
@@ -27,6 +28,7 @@ use crate::{Broker, Counted};
 
 const NO_LOGIN: &str = "it did not authenticate in a way that the listener accepts; give it a certificate, or use SASL_SSL";
 const NO_GRANTS: &str = "its user has no grants or ACLs, or was deleted; see `ringwood user grant`";
+const OUTDATED: &str = "its certificate was revoked, or its password was removed or replaced";
 const WRONG_PASSWORD: &str = "wrong user name or password";
 /// Slows down a client that retries at once. Kafka waits as long.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
@@ -87,6 +89,7 @@ pub(crate) struct Login {
     /// Who it says that it is, and that user's serial number when its credentials were looked up.
     claimed: Option<Principal>,
     serial: Option<u64>,
+    proof: Proof,
     /// When its token expires. It can log in again with a newer one (KIP-368).
     expires_at: Option<Instant>,
     /// How long quotas have held it under that token. Its next login may be that late, behind its other requests.
@@ -123,6 +126,7 @@ impl Login {
             admitted: Err(NO_LOGIN),
             claimed: None,
             serial: None,
+            proof: Proof::None,
             expires_at: None,
             held: Duration::ZERO,
             late_size: 0,
@@ -132,7 +136,13 @@ impl Login {
     }
 
     /// Takes the principal of a certificate or of plaintext. `None` ends a login.
-    pub(crate) fn set_principal(&mut self, broker: &Broker, principal: Option<Principal>) {
+    pub(crate) fn set_principal(
+        &mut self,
+        broker: &Broker,
+        principal: Option<Principal>,
+        certificate: Option<Certificate>,
+    ) {
+        self.proof = certificate.map_or(Proof::None, Proof::Certificate);
         (self.admitted, self.expires_at) = (Err(NO_LOGIN), None);
         self.serial = match &principal {
             Some(Principal::User(name)) => broker.security.policy().serial(name),
@@ -145,7 +155,8 @@ impl Login {
     }
 
     /// An unknown name is not kept for the audit trail, because people sometimes type a password there.
-    fn claim(&mut self, policy: &Policy, user: &str) {
+    fn claim(&mut self, policy: &Policy, user: &str, proof: Proof) {
+        self.proof = proof;
         self.serial = policy.serial(user);
         self.claimed = self.serial.map(|_| Principal::User(user.into()));
     }
@@ -156,12 +167,17 @@ impl Login {
         let user = User::new(
             principal,
             self.serial,
+            self.proof.clone(),
             self.peer,
             &self.port,
             &broker.security,
         );
         self.admitted = if !user.has_rights() {
-            Err(NO_GRANTS)
+            Err(if user.must_log_in_again() {
+                OUTDATED
+            } else {
+                NO_GRANTS
+            })
         } else if broker.connections.free(&user.owner) == 0 {
             Err("its user has too many connections")
         } else {
@@ -200,7 +216,11 @@ impl Login {
                 (broker.counters.expired_sessions).fetch_add(1, Ordering::Relaxed);
                 "its token has expired, and it did not log in again"
             }
+            Ok(_) if matches!(&self.proof, Proof::Certificate(it) if it.has_lapsed(clock::date())) => {
+                "its certificate has expired"
+            }
             Ok((user, _)) if user.has_rights() => return Some(user),
+            Ok((user, _)) if user.must_log_in_again() => OUTDATED,
             Ok(_) => {
                 "its user has no grants or ACLs, or was deleted, or its password was removed or replaced"
             }
@@ -279,7 +299,7 @@ impl Login {
             Ok(message) => response.auth_bytes = Bytes::from(message),
             Err(refusal @ (Refusal::Final(cause) | Refusal::Temporary(cause))) => {
                 self.report(broker, cause);
-                self.set_principal(broker, None);
+                self.set_principal(broker, None, None);
                 sleep(FAILURE_DELAY).await;
                 if matches!(refusal, Refusal::Temporary(_)) {
                     return None;
@@ -311,7 +331,7 @@ impl Login {
             }
         };
         if code != 0 || !is_renewal {
-            self.set_principal(broker, None);
+            self.set_principal(broker, None, None);
         }
         let response = SaslHandshakeResponse::default().with_error_code(code);
         Reply::Handshake(response.with_mechanisms(names))
@@ -334,7 +354,8 @@ impl Login {
                 };
                 let challenge = Challenge::new(mechanism, message, &scram::nonce(), verifier_of)
                     .ok_or("the SCRAM message is malformed")?;
-                self.claim(&policy, &challenge.user);
+                let proof = Proof::Scram(challenge.verifier.clone());
+                self.claim(&policy, &challenge.user, proof);
                 let reply = challenge.message.clone();
                 self.step = Step::Challenged(Box::new(challenge));
                 return Ok(reply);
@@ -347,13 +368,15 @@ impl Login {
             Step::Password => {
                 let (user, password) =
                     messages::plain(message).ok_or("the PLAIN message is malformed")?;
-                let mut mechanisms = MECHANISMS.iter();
-                let known = mechanisms.find_map(|it| Some((*it, verifier_of(*it, user)?)));
-                self.claim(&policy, user);
+                let named = |name: &str| MECHANISMS.into_iter().find(|it| it.name == name);
+                let latest = policy.latest_verifier(user);
+                let known = latest.and_then(|it| Some((named(&it.mechanism)?, it.clone())));
+                let [.., usual] = MECHANISMS;
+                let (mechanism, verifier) =
+                    known.unwrap_or_else(|| (usual, usual.decoy(&secret, user)));
+                self.claim(&policy, user, Proof::Plain(verifier.clone()));
                 // A login may wait for a while, and must not keep an old catalog's users.
                 drop(policy);
-                let (mechanism, verifier) =
-                    known.unwrap_or_else(|| (MECHANISMS[0], MECHANISMS[0].decoy(&secret, user)));
                 let password = password.to_owned();
                 let check = move || mechanism.matches(&verifier, &password);
                 let is_right = self.in_turn(broker, check).await?;

@@ -120,7 +120,7 @@ pub(crate) struct Challenge {
     /// The server's first message.
     pub(crate) message: String,
     mechanism: Mechanism,
-    verifier: Verifier,
+    pub(crate) verifier: Verifier,
     client_first: String,
     binding: String,
     client_nonce: String,

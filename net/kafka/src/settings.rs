@@ -28,7 +28,7 @@ const LAG_MAX_MS: &str = "max.compaction.lag.ms";
 const LAG_MIN_MS: &str = "min.compaction.lag.ms";
 const RETENTION_MS: &str = "retention.ms";
 const RETENTION_BYTES: &str = "retention.bytes";
-const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
+pub(crate) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 const MESSAGE_BYTES: &str = "max.message.bytes";
 /// Kafka's default limit for a batch.
 pub(crate) const BATCH_SIZE_MAX: usize = 1_048_588;

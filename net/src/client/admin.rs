@@ -190,6 +190,13 @@ impl Client {
         self.apply(&change).await.map(drop)
     }
 
+    /// The cluster's feature level. It needs the catalog's quorum.
+    #[doc(hidden)]
+    pub async fn level(&self) -> Result<Level, CatalogError> {
+        self.refresh().await?;
+        Ok(Level(self.overview().await?.level))
+    }
+
     /// Refuses a change of which an older node would apply only a part. A new cluster is at level 0 until
     /// its catalog starts.
     async fn check_level(&self, change: &Change) -> Result<(), CatalogError> {
@@ -197,6 +204,11 @@ impl Client {
             && (1..Level::V3.0).contains(&self.overview().await?.level)
         {
             return Err(Refusal::below_level(Level::V3, feature).into());
+        }
+        if let Some(feature) = change.level_4_feature()
+            && self.level().await? < Level::V4
+        {
+            return Err(Refusal::below_level(Level::V4, feature).into());
         }
         Ok(())
     }

@@ -68,7 +68,7 @@ pub(super) fn connect(
 ) -> io::Result<Option<ClientEnd>> {
     let nodes: Vec<_> = lock(&NODES).iter().filter_map(Weak::upgrade).collect();
     for node in nodes.iter().filter(|it| leads_to(address, it.listening)) {
-        let Some(credential) = node.security.identify(start_tls()?) else {
+        let Some((credential, certificate)) = node.security.identify(start_tls()?) else {
             continue;
         };
         let (client, shard) = pipe::open()?;
@@ -77,6 +77,7 @@ pub(super) fn connect(
             received: hello.to_vec(),
             tls: None,
             credential,
+            certificate,
         };
         if (node.hand_over)(handover) {
             return Ok(Some(client));

@@ -1,10 +1,11 @@
 //! Connects the catalog to the shards, in both directions.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringwood_core::catalog::Action;
+use ringwood_core::catalog::{Action, in_sync_warning};
 use ringwood_core::id::ShardId;
 use ringwood_core::shard::observe::INFO_LABEL;
 use ringwood_core::topology::{CATALOG, Topology};
@@ -15,6 +16,8 @@ use crate::clock;
 use crate::config::{self, catalog_file};
 use crate::shards::Shards;
 
+/// Topics that are named at once, which leaves room in the queue of notices.
+const WARNING_COUNT_MAX: usize = 16;
 /// Reports in one entry, which must fit in a record.
 const SETTLED_COUNT_MAX: usize = 4096;
 /// How long users wait for a starting node to reach the catalog. It then serves them from its stored copy.
@@ -22,7 +25,36 @@ const POLICY_WAIT: Duration = Duration::from_secs(10);
 
 impl Control {
     pub(super) async fn publish(&self) {
-        tokio::join!(self.admit_users(), self.publish_topologies());
+        tokio::join!(
+            self.admit_users(),
+            self.publish_topologies(),
+            self.warn_of_settings()
+        );
+    }
+
+    /// Logs each topic setting that is not honoured, at the start and when that changes.
+    async fn warn_of_settings(&self) {
+        let (mut topologies, mut known) = (self.shared.published.subscribe(), BTreeSet::new());
+        topologies.mark_changed();
+        while topologies.changed().await.is_ok() {
+            let warnings = BTreeSet::from_iter(self.published().logs.values().filter_map(|log| {
+                let warning = in_sync_warning(&log.settings, log.voters.len())?;
+                Some(format!(
+                    "warning: topic {}: {warning}",
+                    log.name.strip_suffix("-0")?
+                ))
+            }));
+            let mut new = warnings.difference(&known);
+            for warning in new.by_ref().take(WARNING_COUNT_MAX) {
+                self.setup.notices.report(warning.clone());
+            }
+            if let more @ 1.. = new.count() {
+                let text =
+                    format!("warning: min.insync.replicas is not honoured for {more} more topics");
+                self.setup.notices.report(text);
+            }
+            known = warnings;
+        }
     }
 
     /// Lets users in once the shards have the changes that this node has missed.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io;
 
 use ringwood_core::catalog::call::{CallError, Local, Request};
-use ringwood_core::catalog::{Change, Check, Disk, Health, Operation};
+use ringwood_core::catalog::{Change, Check, Disk, Expiries, Health, Operation};
 use ringwood_core::id::{ClusterId, GroupId, Index, NodeId};
-use ringwood_core::topology::ReplicaSummary;
+use ringwood_core::topology::{KAFKA_GROUPS_LOG, ReplicaSummary};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -189,6 +189,24 @@ impl Control {
         }
     }
 
+    /// The certificates that the nodes use at this moment.
+    async fn certificates(&self) -> Health {
+        type Vitals = (Option<Disk>, Option<Expiries>);
+        let mut health = Health::default();
+        for (node, answer) in self
+            .ask_all::<Vitals>(self.all_nodes(), Local::Vitals)
+            .await
+        {
+            match answer {
+                Ok((_, (_, expiries))) => {
+                    (health.certificates).extend(expiries.and_then(|it| Some((node, it.own.id?))))
+                }
+                Err(_) => health.down.extend([node]),
+            }
+        }
+        health
+    }
+
     /// What a plan for this change needs to know.
     pub(super) async fn health(&self, change: Option<&Change>) -> Health {
         let suspect = self
@@ -198,6 +216,8 @@ impl Control {
         let suspect = suspect.map(|(node, _)| node).collect();
         let mut nodes = self.all_nodes();
         match change {
+            Some(change) if change.revokes_certificate() => return self.certificates().await,
+            Some(Change::DeleteLogs(names)) if names.iter().any(|it| it == KAFKA_GROUPS_LOG) => {}
             // These cannot break a quorum, and programs make them often.
             Some(
                 Change::CreateLogs(..)

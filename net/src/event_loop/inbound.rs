@@ -106,6 +106,7 @@ impl EventLoop {
     }
 
     pub(super) fn step_frames(&mut self, now: Nanos, id: ConnectionId, chunk: Option<Chunk>) {
+        self.end_revoked(now);
         let Self {
             router,
             shard,
@@ -113,6 +114,7 @@ impl EventLoop {
             ..
         } = self;
         let routes = Routes {
+            tag: self.connections.tag,
             board: &self.board,
             security: &self.security,
             control: &mut self.control,
@@ -196,6 +198,7 @@ impl EventLoop {
 
     /// Closes the connections that have timed out.
     pub(crate) fn sweep(&mut self, now: Nanos) {
+        self.end_revoked(now);
         if now < self.sweep_at {
             return;
         }
@@ -204,6 +207,7 @@ impl EventLoop {
         }
         let late = now.since(self.sweep_at);
         self.sweep_at = now.after(SWEEP_INTERVAL);
+        self.end_expired(now);
         if let Some(stall) = timeouts::stall(late) {
             // Data may have arrived during the stall. Allow one more interval to read it.
             self.connections.extend_deadlines(now, stall);

@@ -1,6 +1,7 @@
 //! A shard's event loop. Each turn feeds completions to the shard, performs the resulting effects,
 //! and submits all I/O in one system call. Protocol decisions belong to the shard.
 
+mod certificates;
 mod control;
 mod effects;
 mod expansions;

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use ringwood_core::frame::code::RefusedReason;
+use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::message::Message;
 use ringwood_core::frame::refusal::Refusal;
 use ringwood_core::frame::v2::{self, Received};
@@ -12,7 +13,7 @@ use ringwood_core::router::Router;
 use ringwood_core::router::guard::{Credential, Guard, Verdict};
 use ringwood_core::shard::{Effect, Effects, Input, Shard};
 
-use super::ControlLink;
+use super::{ControlLink, certificates};
 use crate::gossip::board::Board;
 use crate::security::audit::{Actor, Kind};
 use crate::security::{Principal, Security};
@@ -20,6 +21,7 @@ use crate::transport::conn::{Connection, reply};
 
 /// The destinations of received frames.
 pub(super) struct Routes<'a> {
+    pub(super) tag: ClusterTag,
     pub(super) router: &'a mut Router,
     pub(super) shard: &'a mut Shard,
     pub(super) board: &'a Board,
@@ -50,6 +52,7 @@ impl Routes<'_> {
         effects: &mut Effects,
     ) -> Result<Option<Greeted>, Refusal> {
         let Self {
+            tag,
             board,
             security,
             control,
@@ -63,7 +66,13 @@ impl Routes<'_> {
             Credential::Accepted(Principal::User(_))
         ) && !security.is_policy_ready();
         while let Some(received) = connection.assembler.next_any()? {
-            let verdict = guard.check(&mut connection.remote, is_greeting, &received);
+            let verdict = match &connection.certificate {
+                Some(it) if is_greeting && security.policy().is_revoked(it.id) => {
+                    let cause = connection.remote.denial.insert(it.id.refusal());
+                    Verdict::Close(certificates::denial(tag, cause))
+                }
+                _ => guard.check(&mut connection.remote, is_greeting, &received),
+            };
             if let Some(cause) = connection.remote.denial.take() {
                 let kind = if is_greeting {
                     Kind::FailedLogin

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use ringwood_core::catalog::access::Certificate;
 use ringwood_core::limits::STRANGER_COUNT_MAX;
 use ringwood_core::router::guard::Credential;
 use rustix::process::{Resource, getrlimit};
@@ -48,6 +49,7 @@ pub(crate) struct Handover {
     pub(crate) received: Vec<u8>,
     pub(crate) tls: Option<Session>,
     pub(crate) credential: Credential,
+    pub(crate) certificate: Option<Certificate>,
 }
 
 /// What the thread starts from.
@@ -161,41 +163,44 @@ async fn handshake(stream: TcpStream, from: IpAddr, security: &Security) -> io::
     if stream.peek(&mut first).await? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let (stream, tls, credential) = match security.0.tls.as_ref().map(Tls::server_config) {
-        Some(config) if first == [HANDSHAKE_RECORD] => match TlsAcceptor::from(config)
-            .accept(stream)
-            .into_fallible()
-            .await
-        {
-            Ok(stream) => {
-                let (stream, connection) = stream.into_inner();
-                let principal =
-                    security.principal(connection.peer_certificates().unwrap_or_default());
-                (
-                    stream,
-                    Some(Session::server(connection)),
-                    principal.map_or(Credential::NoCertificate, Credential::Accepted),
-                )
-            }
-            Err((error, mut stream)) => {
-                if let Some(cause) = explain::handshake_failure(&error) {
-                    security.audit(Kind::FailedLogin, &Actor::native(None, Some(from)), &cause);
-                    security.report_refusal("connection", from, &cause);
-                    // Closing with unread input would reset the connection, and could lose the alert.
-                    stream.shutdown().await?;
-                    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+    let (stream, tls, credential, certificate) =
+        match security.0.tls.as_ref().map(Tls::server_config) {
+            Some(config) if first == [HANDSHAKE_RECORD] => match TlsAcceptor::from(config)
+                .accept(stream)
+                .into_fallible()
+                .await
+            {
+                Ok(stream) => {
+                    let (stream, connection) = stream.into_inner();
+                    let chain = connection.peer_certificates().unwrap_or_default();
+                    let (principal, certificate) = security.holder(chain).unzip();
+                    (
+                        stream,
+                        Some(Session::server(connection)),
+                        principal.map_or(Credential::NoCertificate, Credential::Accepted),
+                        certificate,
+                    )
                 }
-                return Err(error);
-            }
-        },
-        _ => (stream, None, security.plaintext_credential()),
-    };
+                Err((error, mut stream)) => {
+                    if let Some(cause) = explain::handshake_failure(&error) {
+                        security.audit(Kind::FailedLogin, &Actor::native(None, Some(from)), &cause);
+                        security.report_refusal("connection", from, &cause);
+                        // Closing with unread input would reset the connection, and could lose the alert.
+                        stream.shutdown().await?;
+                        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+                    }
+                    return Err(error);
+                }
+            },
+            _ => (stream, None, security.plaintext_credential(), None),
+        };
     let socket = Socket::from(OwnedFd::from(stream.into_std()?));
     Ok(Handover {
         carrier: Carrier::Socket(socket),
         received: Vec::new(),
         tls,
         credential,
+        certificate,
     })
 }
 

@@ -1,6 +1,7 @@
 //! What a certificate says about its holder.
 
-use ringwood_core::catalog::access::{Principal, is_valid_user_name};
+use ringwood_core::catalog::access::{Certificate, CertificateId, Principal, is_valid_user_name};
+use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use x509_parser::prelude::{X509Certificate, X509Version, parse_x509_certificate};
 
 /// The organisational unit (OU) that marks a node's certificate.
@@ -36,8 +37,22 @@ pub(super) fn principal(der: &[u8]) -> Result<Principal, String> {
     })
 }
 
+/// Whom a certificate names, and how it is identified. It is not verified.
+pub fn holder(der: &[u8]) -> Result<(Principal, Certificate), String> {
+    let (principal, parsed) = (principal(der)?, parse(der)?);
+    let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a TLS 1.3 suite");
+    let hash = suite.common.hash_provider.hash(parsed.public_key().raw);
+    let half = hash.as_ref().first_chunk().expect("it has 32 bytes");
+    let certificate = Certificate {
+        id: CertificateId(u128::from_be_bytes(*half)),
+        expires_at: parsed.validity().not_after.timestamp(),
+        is_node: matches!(principal, Principal::Node(_)),
+    };
+    Ok((principal, certificate))
+}
+
 /// Catches the mistakes that a handshake would report only as a bad certificate.
-pub(super) fn check_leaf(der: &[u8]) -> Result<(), String> {
+pub fn check_leaf(der: &[u8]) -> Result<(), String> {
     let certificate = parse(der)?;
     if certificate.version() != X509Version::V3 {
         return Err("the certificate is not X.509 version 3; sign it with an extension, such as extendedKeyUsage in 'openssl x509 -extfile'".into());

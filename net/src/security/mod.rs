@@ -21,6 +21,7 @@ mod certificate;
 mod explain;
 #[doc(hidden)]
 pub mod pem;
+mod revocation;
 mod session;
 mod tls;
 mod verifier;
@@ -30,9 +31,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ringwood_core::catalog::Expiries;
+use ringwood_core::catalog::access::{Certificate, Need, Policy};
 #[doc(inline)]
 pub use ringwood_core::catalog::access::{Grant, Principal, Resource, Right};
-use ringwood_core::catalog::access::{Need, Policy};
 use ringwood_core::gossip::Key;
 use ringwood_core::router::guard::Credential;
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
@@ -41,7 +42,7 @@ use rustls::{ServerConfig, ServerConnection};
 use tokio::sync::watch;
 
 #[doc(hidden)]
-pub use self::certificate::NODE_UNIT;
+pub use self::certificate::{NODE_UNIT, check_leaf, holder};
 #[doc(hidden)]
 pub use self::explain::handshake_failure;
 #[doc(hidden)]
@@ -78,6 +79,7 @@ struct Shared {
     /// See [`Security::await_policy`].
     is_policy_ready: watch::Sender<bool>,
     trail: Mutex<audit::Trail>,
+    certificates: revocation::Certificates,
     gossip_key: Option<Key>,
     notices: Notices,
     reported_at: Mutex<Option<Instant>>,
@@ -92,16 +94,19 @@ impl Security {
         notices: Notices,
     ) -> Self {
         let (policy, reported_at) = (Mutex::new(policy), Mutex::default());
-        Self(Arc::new(Shared {
+        let security = Self(Arc::new(Shared {
             tls,
             mode,
             policy,
             is_policy_ready: watch::Sender::new(false),
             trail: Mutex::default(),
+            certificates: revocation::Certificates::default(),
             gossip_key: gossip_key.cloned(),
             notices,
             reported_at,
-        }))
+        }));
+        security.follow_revocations();
+        security
     }
 
     /// The configuration for the next TLS connection; `None` on a plaintext node. It requests a
@@ -125,10 +130,11 @@ impl Security {
     }
 
     /// Whom a client's certificates name. A handshake under [`server_config`](Self::server_config) must
-    /// have verified them.
+    /// have verified them. A revoked certificate names nobody, so call this again for each request.
     #[must_use]
     pub fn principal(&self, chain: &[CertificateDer<'_>]) -> Option<Principal> {
-        certificate::principal(chain.first()?).ok()
+        let (principal, certificate) = self.holder(chain)?;
+        (!self.policy().is_revoked(certificate.id)).then_some(principal)
     }
 
     /// Whether the principal has a right on the log, group or lease of this name.
@@ -215,9 +221,12 @@ impl Security {
 
     /// Who a client in this process is. With TLS, both sides verify each other in a handshake through memory,
     /// as they would over a socket. `None` if that fails.
-    pub(crate) fn identify(&self, client: Option<Session>) -> Option<Credential> {
+    pub(crate) fn identify(
+        &self,
+        client: Option<Session>,
+    ) -> Option<(Credential, Option<Certificate>)> {
         let Some(mut client) = client else {
-            return Some(self.plaintext_credential());
+            return Some((self.plaintext_credential(), None));
         };
         let config = self.0.tls.as_ref()?.server_config();
         let mut server = Session::server(ServerConnection::new(config).ok()?);
@@ -226,13 +235,14 @@ impl Security {
             server.decrypt(&client.encrypt(&[]), |_| ()).ok()?;
             client.decrypt(&server.encrypt(&[]), |_| ()).ok()?;
         }
-        let principal = self.principal(server.peer_certificates())?;
+        let (principal, certificate) = self.holder(server.peer_certificates())?;
         (client.is_established() && server.is_established())
-            .then_some(Credential::Accepted(principal))
+            .then_some((Credential::Accepted(principal), Some(certificate)))
     }
 
     pub(crate) fn set_policy(&self, policy: Arc<Policy>) {
         *lock(&self.0.policy) = policy;
+        self.follow_revocations();
     }
 
     /// The credentials for connections to nodes; `None` for plaintext.

@@ -1,22 +1,36 @@
 //! One TLS connection, without I/O: its owner moves the ciphertext.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{BufRead, IoSlice, Write};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use ringwood_core::catalog::access::Principal;
+use ringwood_core::catalog::access::{CertificateId, Principal};
 use ringwood_core::client::LinkFault;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConnection, Connection, ServerConnection};
 
 use super::{certificate, explain};
+use crate::threading::lock;
 
 /// The state of one connection.
 pub struct Session {
     connection: Box<Connection>,
-    /// Whom the remote certificate must name; cleared once it does.
-    expected: Option<Principal>,
+    /// Cleared once the server's certificate meets it.
+    expected: Option<Expected>,
+    /// The server's certificate, once a client has checked it.
+    pub(crate) server: Option<CertificateId>,
     has_failed: bool,
+}
+
+/// The revoked certificates that a node knows of.
+pub(super) type Revoked = Arc<BTreeSet<CertificateId>>;
+
+/// What a node requires of the certificate of a node that it calls.
+pub(super) struct Expected {
+    pub(super) principal: Option<Principal>,
+    pub(super) revoked: Arc<Mutex<Revoked>>,
 }
 
 impl fmt::Debug for Session {
@@ -26,7 +40,7 @@ impl fmt::Debug for Session {
 }
 
 impl Session {
-    pub(super) fn client(connection: ClientConnection, expected: Option<Principal>) -> Self {
+    pub(super) fn client(connection: ClientConnection, expected: Option<Expected>) -> Self {
         Self::new(connection.into(), expected)
     }
 
@@ -34,12 +48,13 @@ impl Session {
         Self::new(connection.into(), None)
     }
 
-    fn new(mut connection: Connection, expected: Option<Principal>) -> Self {
+    fn new(mut connection: Connection, expected: Option<Expected>) -> Self {
         // Callers bound what they pass to `encrypt`.
         connection.set_buffer_limit(None);
         Self {
             connection: Box::new(connection),
             expected,
+            server: None,
             has_failed: false,
         }
     }
@@ -92,13 +107,18 @@ impl Session {
             return Ok(());
         };
         let leaf = self.peer_certificates().first();
-        match certificate::principal(leaf.map_or(&[], |it| it))? {
-            found if found == expected => Ok(()),
-            found => Err(format!(
-                "{}the certificate at its address is for {found}, not {expected}",
-                LinkFault::TLS_PREFIX
-            )),
-        }
+        let (found, certificate) = certificate::holder(leaf.map_or(&[], |it| it))?;
+        self.server = Some(certificate.id);
+        let cause = match expected.principal {
+            Some(expected) if found != expected => {
+                format!("the certificate at its address is for {found}, not {expected}")
+            }
+            _ if lock(&expected.revoked).contains(&certificate.id) => {
+                format!("its {}", certificate.id.refusal())
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("{}{cause}", LinkFault::TLS_PREFIX))
     }
 
     /// Returns the bytes to send: pending handshake messages, then this plaintext. During the

@@ -15,6 +15,7 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, ClientConfig, ClientConnection, Error, RootCertStore, ServerConfig};
 
+use super::session::{Expected, Revoked};
 use super::verifier::NodeVerifier;
 use super::{NODE_UNIT, Session, certificate, explain, pem};
 use crate::threading::lock;
@@ -44,6 +45,7 @@ struct Shared {
     paths: [PathBuf; 3],
     loaded: Mutex<Arc<Loaded>>,
     read_at: Mutex<Instant>,
+    revoked: Arc<Mutex<Revoked>>,
 }
 
 struct Loaded {
@@ -82,6 +84,7 @@ impl Tls {
             paths,
             loaded: Mutex::new(Arc::new(loaded)),
             read_at: Mutex::new(Instant::now()),
+            revoked: Arc::default(),
         })))
     }
 
@@ -125,6 +128,11 @@ impl Tls {
         )
     }
 
+    /// Makes new connections refuse the servers with these certificates. Returns whether they have changed.
+    pub(super) fn set_revoked(&self, revoked: &Revoked) -> bool {
+        std::mem::replace(&mut *lock(&self.0.revoked), Arc::clone(revoked)) != *revoked
+    }
+
     /// Reads the files again, and returns whether they have changed.
     pub(super) fn reload(&self) -> Result<bool, TlsError> {
         let (contents, old) = (read(&self.0.paths)?, self.loaded());
@@ -157,10 +165,11 @@ impl Tls {
 
     /// Starts a node's connection to the node of this name, or to any node.
     pub(crate) fn connect_peer(&self, name: Option<&str>) -> Session {
-        Session::client(
-            self.start(any_host()),
-            name.map(|it| Principal::Node(it.to_owned())),
-        )
+        let expected = Expected {
+            principal: name.map(|it| Principal::Node(it.to_owned())),
+            revoked: Arc::clone(&self.0.revoked),
+        };
+        Session::client(self.start(any_host()), Some(expected))
     }
 
     fn start(&self, host: ServerName<'static>) -> ClientConnection {
@@ -211,7 +220,7 @@ impl Loaded {
         let chain = pem::certificates(&contents[1]).map_err(at(path))?;
         let (leaf, intermediates) = chain.split_first().expect("there is at least one");
         certificate::check_leaf(leaf).map_err(at(path))?;
-        let principal = certificate::principal(leaf).map_err(at(path))?;
+        let (principal, own) = certificate::holder(leaf).map_err(at(path))?;
         let validity = certificate::validity(leaf).map_err(at(path))?;
 
         let mut roots = RootCertStore::empty();
@@ -282,10 +291,11 @@ impl Loaded {
         let validity_of = |it: &CertificateDer<'_>| certificate::validity(it).ok();
         let issuers = authorities.iter().filter(has_issued);
         let root = issuers.filter_map(validity_of).max_by_key(|(_, end)| *end);
-        let expiries = Expiries::new(
+        let mut expiries = Expiries::new(
             validity,
             intermediates.iter().filter_map(validity_of).chain(root),
         );
+        expiries.own.id = Some(own.id);
 
         let [server, listener] = [callers, optional_callers].map(|callers| {
             let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use ringwood_core::InlineVec;
-use ringwood_core::catalog::access::Principal;
+use ringwood_core::catalog::access::{Certificate, Principal};
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::header::{ClusterTag, FRAME_SIZE_MAX};
 use ringwood_core::frame::refusal::{Refusal, Stranger};
@@ -58,6 +58,7 @@ pub(crate) struct Connection {
     pub(crate) outbox: Outbox,
     pub(crate) tls: Option<Session>,
     pub(crate) remote: Remote,
+    pub(crate) certificate: Option<Certificate>,
     /// `None` for a client in this process.
     pub(crate) address: Option<IpAddr>,
     pub(crate) assembler: Assembler<Chunk>,
@@ -87,7 +88,9 @@ pub(crate) struct Connections {
     /// Connections that may have output, so that a turn need not scan all.
     ready: Vec<ConnectionId>,
     next: u64,
-    tag: ClusterTag,
+    pub(crate) tag: ClusterTag,
+    /// The revocation generation at which all certificates were last checked.
+    pub(crate) checked_generation: u64,
     budget: Budget,
     /// The token with which a connection's receives complete.
     receive_token: fn(ConnectionId) -> Token,
@@ -108,6 +111,7 @@ impl Connections {
             pipes: BTreeSet::new(),
             ready: Vec::new(),
             next: 1,
+            checked_generation: 0,
             tag,
             budget,
             receive_token,
@@ -135,6 +139,7 @@ impl Connections {
             outbox: Outbox::new(),
             tls: None,
             remote: Remote::new(Credential::Accepted(Principal::Anonymous)),
+            certificate: None,
             assembler,
             receive_token: (self.receive_token)(id),
             timeouts: Timeouts::new(now),
@@ -153,12 +158,22 @@ impl Connections {
         let id = self.open(now, handover.carrier);
         let connection = self.find(id).expect("just opened");
         connection.assembler.push_copy(&handover.received);
+        connection.certificate = handover.certificate;
         (connection.tls, connection.remote) = (handover.tls, Remote::new(handover.credential));
         id
     }
 
     pub(crate) fn find(&mut self, id: ConnectionId) -> Option<&mut Connection> {
         self.list.get_mut(&id)
+    }
+
+    /// The connections whose certificates meet a condition.
+    pub(crate) fn certified(&self, condition: impl Fn(Certificate) -> bool) -> Vec<ConnectionId> {
+        let found = self
+            .list
+            .iter()
+            .filter(|(_, it)| it.certificate.is_some_and(&condition));
+        found.map(|(id, _)| *id).collect()
     }
 
     pub(crate) fn remove(&mut self, id: ConnectionId) -> Option<Connection> {
@@ -402,6 +417,7 @@ impl Connection {
             carrier: self.carrier,
             tls: self.tls,
             credential: self.remote.credential,
+            certificate: self.certificate,
         }
     }
 

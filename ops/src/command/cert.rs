@@ -1,4 +1,4 @@
-//! `cert`: creates a CA, and certificates for nodes and users.
+//! `cert`: creates a CA, and certificates for nodes and users. `admin::certificates` has the verbs that ask a cluster.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use ringwood_core::catalog::access::FIRST_ADMIN;
 use ringwood_ops::cli::exit::{Exit, Failure};
-use ringwood_ops::cli::flags::parse_name;
+use ringwood_ops::cli::flags::{Global, parse_name};
 use ringwood_ops::cli::output;
 use ringwood_ops::cli::tls::{CA_FILE, GOSSIP_KEY_FILE};
 use ringwood_ops::cli::units::parse_age;
 use ringwood_ops::local::authority::{Authority, CA_KEY_FILE, Subject, YEAR};
 use tokio_rustls::rustls::pki_types::DnsName;
 
+use super::admin::certificates;
 use super::admin::user::parse_user;
 
-/// Create a CA, and TLS certificates for nodes and users
+/// Create a CA, and issue or revoke TLS certificates for nodes and users
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Secure a cluster:
@@ -26,7 +27,11 @@ Secure a cluster:
 
 Add a user:
   ringwood cert issue --user alice
-  ringwood user grant alice read,append --logs orders")]
+  ringwood user grant alice read,append --logs orders
+
+Revoke a certificate:
+  ringwood cert list
+  ringwood cert revoke certs/alice.crt")]
 pub(crate) struct Args {
     #[command(subcommand)]
     subcommand: Subcommand,
@@ -65,10 +70,13 @@ enum Subcommand {
         #[arg(long)]
         force: bool,
     },
+    #[command(flatten)]
+    Cluster(certificates::Subcommand),
 }
 
-pub(crate) fn run(args: Args) -> Result<Exit, Failure> {
+pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     match args.subcommand {
+        Subcommand::Cluster(it) => return certificates::run(it, global).await,
         Subcommand::Init { dir, valid_for } => {
             let authority = Authority(&dir);
             authority.create(valid_for)?;
@@ -103,6 +111,7 @@ pub(crate) fn run(args: Args) -> Result<Exit, Failure> {
                 )
                 .fix("add --force to renew it"));
             }
+            let old = certificates::read(&path);
             authority.issue(
                 if is_node {
                     Subject::Node(&name, host)
@@ -123,6 +132,17 @@ pub(crate) fn run(args: Args) -> Result<Exit, Failure> {
                     "next: give them and {CA_FILE} to the user, whose rights come from 'ringwood user grant'"
                 ),
             });
+            if let Ok((_, old)) = old {
+                output::message(format!(
+                    "the old certificate stays valid; once the new one is in use, run 'ringwood cert revoke {}'",
+                    old.id
+                ));
+            } else if force {
+                output::message(format!(
+                    "any earlier certificate of {name} stays valid; {}",
+                    certificates::HOW_TO_REVOKE
+                ));
+            }
         }
     }
     Ok(Exit::Ok)

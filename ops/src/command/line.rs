@@ -93,7 +93,6 @@ const INAPPLICABLE: &[(&str, &[&str])] = &[
     ("profile save", &["timeout", "output", "profile"]),
     ("profile list", &["endpoints", "timeout"]),
     ("profile delete", &["endpoints", "timeout", "output"]),
-    ("cert", &["endpoints", "timeout", "output"]),
     ("cert init", &["endpoints", "timeout", "output"]),
     ("cert issue", &["endpoints", "timeout", "output"]),
 ];
@@ -175,6 +174,8 @@ fn parse_from(line: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli,
     if !rejected.contains(&"profile") {
         cli.global.profile.endpoints_source = matches.value_source("endpoints");
     }
+    cli.global.profile.has_default_endpoints =
+        matches.value_source("endpoints") == Some(ValueSource::DefaultValue);
     cli.global.cluster = cluster_of(&matches);
     let verb = verb_of(&matches).0;
     cli.global.profile.is_destructive = profile::DESTRUCTIVE.split(", ").any(|it| it == verb);

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use ringwood_net::client::FetchError;
+use ringwood_core::topology::KAFKA_GROUPS_LOG;
+use ringwood_net::client::admin::{Change, Check};
+use ringwood_net::client::{CatalogError, FetchError};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::{Global, parse_log_name};
 use ringwood_ops::cli::output::{self, Output, Wide};
@@ -91,6 +93,14 @@ async fn trim(
 ) -> Result<Exit, Failure> {
     let client = connect::open(global).await?;
     connect::require_log(&client, &log)?;
+    // A trim does not need the catalog, so no other failure stops it.
+    if log == KAFKA_GROUPS_LOG
+        && let Err(CatalogError::Refused(it)) =
+            client.plan(&Change::DeleteLogs(vec![log.clone()])).await
+        && it.check == Check::Conflict
+    {
+        return Err(Failure::new(Exit::Refused, it.reason).fix(it.fix));
+    }
     let fault = |error| connect::trim_failure(&log, before, error);
     let deleted = |start: Option<u64>| match start {
         Some(start) => describe(&log, start, before, client.has_kept_log(&log)),

@@ -68,7 +68,13 @@ fn refused(path: &Path, error: &io::Error) -> Failure {
 fn save(name: &str, replaces: bool, global: &Global) -> Result<Exit, Failure> {
     global.tls.load()?;
     let mut table = toml::Table::new();
-    table.insert("endpoints".into(), global.endpoints.clone().into());
+    if global.profile.has_default_endpoints {
+        output::message(
+            "warning: the profile has no endpoints, so destructive commands will need --endpoints",
+        );
+    } else {
+        table.insert("endpoints".into(), global.endpoints.clone().into());
+    }
     table.extend(
         global
             .cluster

@@ -116,7 +116,8 @@ fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
     format!(
         "plan: recover cluster {} from {me}, at catalog revision {}\n  shut out: {}\n  logs that keep a majority and lose nothing: {}\n  \
          later changes to logs, members and leases are lost, and lost offsets are used again\n  \
-         later changes to passwords, rights and quotas are lost too, and deleted users may return\n\n{}\n",
+         later changes to passwords, rights and quotas are lost too, and deleted users may return\n  \
+         with TLS, so may revoked certificates; those of the nodes that are shut out stay valid until 'ringwood cert revoke'\n\n{}\n",
         planned.identity.cluster_name,
         recovery.revision,
         if recovery.removed.is_empty() {

@@ -12,6 +12,7 @@ mod logins;
 mod namespaces;
 mod nodes;
 mod oauth;
+mod revocation;
 
 use std::fs::{self, File};
 use std::io::{Read, Write};

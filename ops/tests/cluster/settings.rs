@@ -178,6 +178,49 @@ fn a_destructive_command_refuses_a_variable_that_names_another_cluster_than_the_
 }
 
 #[test]
+fn a_profile_without_endpoints_does_not_choose_a_cluster_for_a_destructive_command() {
+    // In a network namespace of its own, the default endpoint leads to nobody's cluster.
+    if !command("unshare", "-rn true")
+        .status()
+        .is_ok_and(|it| it.success())
+    {
+        return ringwood_testing::skip("needs unshare and user namespaces");
+    }
+    let home = tempdir();
+    for (args, code) in [
+        ("profile save p", 0),
+        ("--profile p log delete a --yes --timeout 100ms", 2),
+        ("--profile p log list --timeout 100ms", 3),
+        (
+            "--profile p log delete a --endpoints 127.0.0.1:1 --timeout 100ms",
+            3,
+        ),
+    ] {
+        let mut isolated = command("unshare", "-rn");
+        isolated.arg(current()).args(args.split(' '));
+        let output = feed(isolated.env("XDG_CONFIG_HOME", home.path()), b"");
+        assert_eq!(output.status.code(), Some(code), "{args}: {output:?}");
+        assert_eq!(stderr(&output).contains("has no endpoints"), code != 3);
+    }
+}
+
+#[test]
+fn more_replicas_in_sync_than_a_majority_are_reported_as_not_honoured() {
+    let mut fleet = Fleet::init(1, "--logs a");
+    serve(&mut fleet, "n1", "");
+    let warning = "min.insync.replicas=2 is not honoured";
+    for command in [
+        "topic create t -c min.insync.replicas=2",
+        "topic describe t",
+    ] {
+        assert!(fleet.run(command).contains(warning), "{command}");
+    }
+    await_log(&fleet, "n1", &format!("topic t: {warning}"));
+    fleet.run("topic alter t -c min.insync.replicas=1");
+    assert!(!fleet.run("topic describe t").contains("honoured"));
+}
+
+#[test]
 fn dev_deletes_its_temporary_data_however_it_ends_and_nothing_else() {
     let base = tempdir();
     let names = || {

@@ -1,4 +1,4 @@
-//! Kafka's ACLs. They apply only to Kafka's requests: every other port shows the names and offsets of all
+//! Kafka's ACLs. They admit a user only to the Kafka port: every other port shows the names and offsets of all
 //! logs to each of its users, which no ACL allows.
 
 use std::collections::BTreeMap;
@@ -213,11 +213,7 @@ impl Grant {
         match kind {
             _ if (self.resource, self.right) == (Resource::Cluster, Right::Admin) => true,
             Kind::Cluster => matches!(operation, Describe | DescribeConfigs | IdempotentWrite),
-            // It covers a topic if it covers all possible partitions.
-            Kind::Topic if self.prefix.strip_suffix('-') == Some(name) => {
-                self.covers(right, Resource::Log, &self.prefix)
-            }
-            Kind::Topic => self.covers(right, Resource::Log, name),
+            Kind::Topic => self.covers_topic(right, name),
             Kind::Group => self.covers(right, Resource::Group, name),
             Kind::TransactionalId => self.covers(right, Resource::Transaction, name),
         }
@@ -255,6 +251,14 @@ impl Policy {
             user.is_admin()
                 || self.any_patterns(user, kind, |it| it.allow(operation.allowed_by(), name))
         })
+    }
+
+    /// Whether the principal may see the groups' offsets in a topic. A grant to append is not enough.
+    #[must_use]
+    pub fn permits_offsets(&self, principal: &Principal, topic: &str) -> bool {
+        let covers = |it: &Grant| it.covers_topic(Right::Describe, topic);
+        self.test_user(principal, |user| user.grants.iter().any(covers))
+            || self.permits_by_acl(principal, Operation::Describe, Kind::Topic, topic)
     }
 
     /// Whether an ACL allows writing to some topic.

@@ -58,13 +58,14 @@ impl Policy {
                 on_topic(Delete, topic) || on_cluster(Delete)
             }),
             Change::Reassign(_) => on_cluster(Alter),
-            Change::LimitMoveRate(_) => on_cluster(AlterConfigs),
+            Change::LimitMoveRate(_) | Change::ThrottleMoves(_) => on_cluster(AlterConfigs),
             Change::Access(changes) if !changes.is_empty() => changes.iter().all(|it| match it {
                 AccessChange::AddAcl(_) | AccessChange::RemoveAcl(_) => on_cluster(Alter),
                 AccessChange::SetVerifier { is_delegated, .. } => {
                     *is_delegated && on_cluster(Alter)
                 }
                 AccessChange::SetQuota { .. } => on_cluster(AlterConfigs),
+                AccessChange::RevokeCertificate(_) => false,
             }),
             _ => false,
         }
@@ -161,6 +162,7 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         | Change::SetShards(_)
         | Change::ReplaceDeadAfter(_)
         | Change::LimitMoveRate(_)
+        | Change::ThrottleMoves(_)
         | Change::SetArchive(..)
         | Change::TakeOverArchive
         | Change::Cancel(_)

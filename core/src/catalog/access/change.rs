@@ -1,4 +1,4 @@
-//! The changes that Kafka's admin requests make to ACLs, passwords and quotas.
+//! Changes to ACLs, passwords and quotas, as Kafka's admin requests make them, and to the revoked certificates.
 //!
 //! A *delegate* sets passwords by an ACL, and is no administrator. Grants allow more than any ACL, so a
 //! user never has both a grant and a password from a delegate.
@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::acl::{Acl, CLUSTER_NAME, Kind, WILDCARD};
 use super::{
-    ANONYMOUS, Direction, Entity, Policy, Selector, TOKEN_USER_PREFIX, USER_COUNT_MAX,
-    USER_NAME_SIZE_MAX, User, Verifier, is_valid_user_name,
+    ANONYMOUS, CertificateId, Direction, Entity, Policy, Selector, TOKEN_USER_PREFIX,
+    USER_COUNT_MAX, USER_NAME_SIZE_MAX, User, Verifier, is_valid_user_name,
 };
 use crate::catalog::{Check, Refusal};
 
@@ -20,6 +20,8 @@ const ACL_COUNT_MAX: usize = 1024;
 /// Bytes of all ACLs. Each node stores the whole catalog after every change.
 const ACLS_SIZE_MAX: usize = 8 << 20;
 const QUOTA_COUNT_MAX: usize = 4 * USER_COUNT_MAX;
+/// They take about 2 MiB of the catalog.
+const REVOKED_COUNT_MAX: usize = 65_536;
 /// Bytes in a name of an ACL or a quota.
 const NAME_SIZE_MAX: usize = 255;
 /// Bytes in each field of a verifier: a SHA-512 digest.
@@ -46,6 +48,8 @@ pub enum AccessChange {
         direction: Direction,
         rate: Option<u64>,
     },
+    /// From level 4 on.
+    RevokeCertificate(CertificateId),
 }
 
 fn invalid(reason: impl Into<String>, fix: impl Into<String>) -> Result<(), Refusal> {
@@ -123,6 +127,7 @@ impl AccessChange {
             Self::AddAcl(acl) | Self::RemoveAcl(acl) => Some(&acl.user),
             Self::SetVerifier { user, .. } => Some(user),
             Self::SetQuota { entity, .. } => entity.user.name(),
+            Self::RevokeCertificate(_) => None,
         }
     }
 
@@ -152,6 +157,7 @@ impl AccessChange {
                 verifier,
                 ..
             } => check_name(mechanism).and(check_password(user, verifier.as_slice())),
+            Self::RevokeCertificate(_) => Ok(()),
             Self::SetQuota { rate: Some(0), .. } => {
                 invalid("the rate is zero", "give at least 1 byte per second")
             }
@@ -208,6 +214,13 @@ impl Policy {
             limit(name, user.verifiers.len(), "passwords", VERIFIER_COUNT_MAX)?;
             total += size;
         }
+        let revoked = after.revoked_certificates.len();
+        limit(
+            "the cluster",
+            revoked,
+            "revoked certificates",
+            REVOKED_COUNT_MAX,
+        )?;
         limit("the cluster", total, "bytes of ACLs", ACLS_SIZE_MAX)?;
         limit("the cluster", after.users.len(), "users", USER_COUNT_MAX)?;
         limit("the cluster", after.quotas.len(), "quotas", QUOTA_COUNT_MAX)
@@ -228,6 +241,9 @@ impl Policy {
                 verifier,
                 is_delegated,
             } => self.alter_user(user, |user| {
+                if verifier.is_some() && std::mem::take(&mut user.has_one_password) {
+                    user.verifiers.clear();
+                }
                 user.verifiers.retain(|it| it.mechanism != *mechanism);
                 user.verifiers.extend(verifier.clone());
                 if *is_delegated && verifier.is_some() {
@@ -241,6 +257,9 @@ impl Policy {
                 direction,
                 rate,
             } => self.set_quota(entity, *direction, *rate),
+            AccessChange::RevokeCertificate(id) => {
+                Arc::make_mut(&mut self.revoked_certificates).insert(*id);
+            }
         }
     }
 
@@ -268,6 +287,7 @@ impl Policy {
 impl fmt::Display for AccessChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::RevokeCertificate(id) => write!(f, "revoke certificate {id}"),
             Self::AddAcl(acl) => write!(f, "add an ACL for {}: {acl}", acl.user),
             Self::RemoveAcl(acl) => write!(f, "remove an ACL of {}: {acl}", acl.user),
             Self::SetVerifier {

@@ -1,14 +1,16 @@
-//! One right on the names that start with a prefix.
+//! One right on a name, or on the names that start with a prefix.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::is_internal;
-use crate::catalog::change::is_plain_name;
+use crate::catalog::change::{is_plain_name, listed};
 use crate::catalog::{Check, Refusal};
 use crate::lease::TEXT_SIZE_MAX;
 use crate::limits::LOG_NAME_SIZE_MAX;
+use crate::topology::{is_default, topic_of};
 
 /// What a grant allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -21,6 +23,8 @@ pub enum Right {
     Append,
     /// Also create, alter, trim and delete. On the cluster it allows everything.
     Admin,
+    /// See a topic or a consumer group with its offsets and lag, but no record. It needs feature level 4.
+    Describe,
 }
 
 /// What a grant applies to.
@@ -40,7 +44,7 @@ pub enum Resource {
     Transaction,
 }
 
-/// A right on all names of one kind that start with a prefix.
+/// A right on all names of one kind that start with a prefix, or on one name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Grant {
@@ -50,6 +54,12 @@ pub struct Grant {
     pub prefix: String,
     /// What it allows.
     pub right: Right,
+    /// `prefix` applies to the names of Kafka topics, and the grant covers only their partitions.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_topic: bool,
+    /// `prefix` is a whole name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_exact: bool,
 }
 
 impl Grant {
@@ -60,6 +70,8 @@ impl Grant {
             resource,
             prefix: prefix.into(),
             right,
+            is_topic: false,
+            is_exact: false,
         }
     }
 
@@ -69,12 +81,103 @@ impl Grant {
         Self::new(right, Resource::Cluster, "")
     }
 
-    pub(super) fn covers(&self, right: Right, resource: Resource, name: &str) -> bool {
-        let includes = match (self.right, right) {
-            (Right::Append, Right::Read) => resource != Resource::Log,
-            (own, right) => own == right || own == Right::Admin,
-        };
-        self.resource == resource && includes && name.starts_with(&self.prefix)
+    /// A right on the partitions of the Kafka topics that start with `prefix`. It needs feature level 4.
+    #[must_use]
+    pub fn topics(right: Right, prefix: impl Into<String>) -> Self {
+        Self {
+            is_topic: true,
+            ..Self::new(right, Resource::Log, prefix)
+        }
+    }
+
+    /// Limits the grant to the name that equals its prefix. It needs feature level 4.
+    #[must_use]
+    pub fn exact(self) -> Self {
+        Self {
+            is_exact: true,
+            ..self
+        }
+    }
+
+    /// The part of it that needs feature level 4.
+    pub(in crate::catalog) fn level_4_feature(&self) -> Option<&'static str> {
+        match self.right {
+            Right::Describe => Some("grants to describe"),
+            _ if self.is_exact => Some("exact grants"),
+            _ => self.is_topic.then_some("grants on topics only"),
+        }
+    }
+
+    /// The same grant on logs in place of topics, or the reverse.
+    pub(in crate::catalog) fn counterpart(&self) -> Self {
+        Self {
+            is_topic: !self.is_topic,
+            ..self.clone()
+        }
+    }
+
+    fn includes(&self, right: Right, resource: Resource) -> bool {
+        self.resource == resource
+            && match (self.right, right) {
+                (Right::Append, Right::Read | Right::Describe) => resource != Resource::Log,
+                (Right::Admin, _) | (Right::Read, Right::Describe) => true,
+                (own, right) => own == right,
+            }
+    }
+
+    fn matches(&self, name: &str) -> bool {
+        name.starts_with(&self.prefix) && (!self.is_exact || name.len() == self.prefix.len())
+    }
+
+    pub(in crate::catalog) fn covers(&self, right: Right, resource: Resource, name: &str) -> bool {
+        self.includes(right, resource)
+            && match self.is_topic {
+                true => topic_of(name).is_some_and(|it| self.matches(it)),
+                false => self.matches(name),
+            }
+    }
+
+    /// Whether it covers all possible partitions of a topic.
+    pub(super) fn covers_topic(&self, right: Right, topic: &str) -> bool {
+        self.includes(right, Resource::Log)
+            && match self.is_topic {
+                true => self.matches(topic),
+                false => {
+                    !self.is_exact
+                        && (self.matches(topic) || self.prefix.strip_suffix('-') == Some(topic))
+                }
+            }
+    }
+
+    /// A warning if it covers more of these logs than its prefix suggests: partitions of a topic with a
+    /// shorter name, or other names beside the log or topic that it names in full.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn warning(&self, user: &str, logs: &BTreeSet<&str>) -> Option<String> {
+        let prefix = self.prefix.as_str();
+        if self.resource != Resource::Log || self.is_exact || prefix.is_empty() {
+            return None;
+        }
+        let is_topic = |name: &str| logs.contains(&*format!("{name}-0"));
+        let is_whole_name = is_topic(prefix) || !self.is_topic && logs.contains(prefix);
+        let near = logs.range(prefix..).take_while(|it| it.starts_with(prefix));
+        let covered = near.filter(|it| {
+            self.covers(self.right, Resource::Log, it) && !is_internal(Resource::Log, it)
+        });
+        let others = BTreeSet::from_iter(covered.filter_map(|log| {
+            match topic_of(log).filter(|it| is_topic(it)) {
+                Some(topic) if topic.len() < prefix.len() => Some(format!(
+                    "partition {} of topic {topic}",
+                    &log[topic.len() + 1..]
+                )),
+                Some(topic) => (is_whole_name && topic != prefix).then(|| format!("topic {topic}")),
+                None => (is_whole_name && *log != prefix).then(|| format!("log {log}")),
+            }
+        }));
+        (!others.is_empty()).then(|| format!(
+            "the grant to {user} of {self} covers {}; if that is not intended, replace it with a grant with --exact",
+            listed(&others)
+        ))
     }
 
     /// Refuses a grant that could never apply.
@@ -83,6 +186,7 @@ impl Grant {
             resource,
             prefix,
             right,
+            ..
         } = self;
         let invalid = |reason: String, fix: &str| Err(Refusal::new(Check::Invalid, reason, fix));
         let is_possible = match resource {
@@ -91,6 +195,20 @@ impl Grant {
                     "'append' does not apply to the cluster".into(),
                     "grant it on logs or leases",
                 );
+            }
+            Resource::Cluster | Resource::Lease | Resource::Transaction
+                if *right == Right::Describe =>
+            {
+                return invalid(
+                    format!("'describe' does not apply to a {resource}"),
+                    "grant it on topics or groups, or grant 'read'",
+                );
+            }
+            _ if self.is_topic && *resource != Resource::Log => {
+                return invalid(format!("a {resource} is not a topic"), "grant it on logs");
+            }
+            _ if self.is_exact && prefix.is_empty() => {
+                return invalid("the exact grant has no name".into(), "give a whole name");
             }
             _ if prefix.is_empty() => true,
             _ if is_internal(*resource, prefix) => {
@@ -133,9 +251,16 @@ impl fmt::Display for Resource {
 
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (right, name) = (self.right, &self.prefix);
+        let kind: &dyn fmt::Display = if self.is_topic {
+            &"topic"
+        } else {
+            &self.resource
+        };
         match self.resource {
-            Resource::Cluster => write!(f, "{} on the cluster", self.right),
-            resource => write!(f, "{} on {resource}s {}*", self.right, self.prefix),
+            Resource::Cluster => write!(f, "{right} on the cluster"),
+            _ if self.is_exact => write!(f, "{right} on {kind} {name}"),
+            _ => write!(f, "{right} on {kind}s {name}*"),
         }
     }
 }

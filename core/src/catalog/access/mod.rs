@@ -3,6 +3,7 @@
 
 pub mod acl;
 mod calls;
+mod certificate;
 pub(super) mod change;
 mod grant;
 mod quota;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use self::acl::{Acl, Acls};
+pub use self::certificate::{Certificate, CertificateId};
 pub use self::change::AccessChange;
 pub use self::grant::{Grant, Resource, Right};
 pub use self::quota::{Direction, Entity, Quota, QuotaRule, Selector};
@@ -123,6 +125,9 @@ pub struct User {
     /// See [`Policy::serial`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) serial: u64,
+    /// All verifiers are of one password, which a new one for any mechanism replaces. Set from level 4 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) has_one_password: bool,
 }
 
 /// A user as clients see it.
@@ -137,7 +142,8 @@ pub struct UserView {
     pub has_password: bool,
 }
 
-/// A [`UserView`] in a reply. Clients of 0.1.1 cannot parse grants on transactions, so those are apart.
+/// A [`UserView`] in a reply. Clients of 0.1.1 cannot parse grants on transactions, nor those of 0.1.3 grants
+/// to describe, so those are apart.
 #[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize)]
 pub struct UserReply {
@@ -145,6 +151,8 @@ pub struct UserReply {
     user: UserView,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     transaction_grants: Vec<Grant>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    describe_grants: Vec<Grant>,
 }
 
 impl From<UserView> for UserReply {
@@ -152,6 +160,9 @@ impl From<UserView> for UserReply {
         let is_new = |it: &mut Grant| it.resource == Resource::Transaction;
         Self {
             transaction_grants: user.grants.extract_if(.., is_new).collect(),
+            describe_grants: Vec::from_iter(
+                user.grants.extract_if(.., |it| it.right == Right::Describe),
+            ),
             user,
         }
     }
@@ -160,11 +171,12 @@ impl From<UserView> for UserReply {
 impl From<UserReply> for UserView {
     fn from(mut reply: UserReply) -> Self {
         reply.user.grants.extend(reply.transaction_grants);
+        reply.user.grants.extend(reply.describe_grants);
         reply.user
     }
 }
 
-/// All users and quotas, and the nodes whose certificates are revoked.
+/// All users and quotas, the removed nodes and the revoked certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     #[serde(rename = "policy", default = "first_users")]
@@ -179,6 +191,9 @@ pub struct Policy {
     quotas: Arc<Vec<QuotaRule>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) last_serial: u64,
+    /// From level 4 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    revoked_certificates: Arc<BTreeSet<CertificateId>>,
 }
 
 impl Default for Policy {
@@ -188,6 +203,7 @@ impl Default for Policy {
             removed_nodes: BTreeSet::new(),
             quotas: Arc::default(),
             last_serial: 0,
+            revoked_certificates: Arc::default(),
         }
     }
 }
@@ -316,6 +332,12 @@ impl Policy {
     pub fn verifier(&self, user: &str, mechanism: &str) -> Option<&Verifier> {
         let mut verifiers = self.users.get(user)?.verifiers.iter();
         verifiers.find(|it| it.mechanism == mechanism)
+    }
+
+    /// The verifier of the password that was set last, which is the one that SASL/PLAIN takes.
+    #[must_use]
+    pub fn latest_verifier(&self, user: &str) -> Option<&Verifier> {
+        self.users.get(user)?.verifiers.last()
     }
 
     /// The names of all users.

@@ -363,6 +363,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!({"undrain": "n"}), ADMINS),
         (json!({"set_shards": 2}), ADMINS),
         (json!({"replace_dead_after": null}), ADMINS),
+        (json!({"throttle_moves": null}), ADMINS),
         (json!({"limit_move_rate": null}), ADMINS),
         (json!({"cancel": 1}), ADMINS),
         (json!("upgrade"), ADMINS),

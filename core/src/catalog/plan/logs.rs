@@ -13,7 +13,7 @@ use crate::catalog::settings::{self, Settings};
 use crate::catalog::{Catalog, Check, Edit, LogOptions, Refusal, SettingChanges};
 use crate::id::{GroupId, NodeId};
 use crate::limits::{LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX, VOTER_COUNT_MAX};
-use crate::topology::{Compaction, Granularity, Level, Log, Retention, Tiering};
+use crate::topology::{Compaction, Granularity, KAFKA_GROUPS_LOG, Level, Log, Retention, Tiering};
 
 /// Room in an entry for its id, summary and author.
 const ENTRY_OVERHEAD: usize = 4 << 10;
@@ -356,6 +356,9 @@ impl Planner<'_> {
 
     pub(super) fn delete_logs(&mut self, names: &[String]) -> Result<Edit, Refusal> {
         let groups = self.find_logs(names)?;
+        for group in &groups {
+            self.check_transactions(*group)?;
+        }
         self.plan.summary = format!("delete {}", listed(names));
         self.step(format!(
             "delete all records of {} on every node",
@@ -371,6 +374,28 @@ impl Planner<'_> {
         Ok(Edit::DeleteLogs {
             groups: groups.into_iter().collect(),
         })
+    }
+
+    /// Keeps the log that records the open transactions. Without its majority none of them can end, so it
+    /// may then be deleted, and the next coordinator aborts them.
+    fn check_transactions(&self, deleted: GroupId) -> Result<(), Refusal> {
+        let (logs, health) = (&self.catalog.topology.logs, self.health);
+        let log = &logs[&deleted];
+        let open = health.transacting.iter().filter(|it| logs.contains_key(it));
+        if log.name != KAFKA_GROUPS_LOG
+            || open.clone().count() == 0
+            || health.tolerance(deleted, &log.voters).is_none()
+        {
+            return Ok(());
+        }
+        Err(Refusal::new(
+            Check::Conflict,
+            format!(
+                "{KAFKA_GROUPS_LOG} is needed to end the open transactions in {}",
+                self.log_names(open.copied())
+            ),
+            "stop their producers, and wait until a Kafka listener times them out, or use 'kafka-transactions.sh abort'",
+        ))
     }
 
     pub(super) fn find_logs(&self, names: &[String]) -> Result<BTreeSet<GroupId>, Refusal> {

@@ -43,6 +43,9 @@ impl Catalog {
         if !self.topology.has_catalog() && *change != Change::Upgrade {
             return Err(Refusal::not_upgraded());
         }
+        if let Some(feature) = change.level_4_feature() {
+            self.require_level(Level::V4, feature)?;
+        }
         let mut planner = Planner {
             catalog: self,
             health,
@@ -80,6 +83,7 @@ impl Catalog {
             Change::SetShards(count) => planner.set_shards(*count),
             Change::ReplaceDeadAfter(delay) => planner.set_dead_delay(*delay),
             Change::LimitMoveRate(limit) => planner.limit_move_rate(*limit),
+            Change::ThrottleMoves(limit) => planner.throttle_moves(*limit),
             Change::SetArchive(location, id) => planner.set_archive(Some((location, *id))),
             Change::TakeOverArchive => planner.set_archive(None),
             Change::Cancel(id) => planner.cancel(*id),
@@ -428,6 +432,14 @@ impl Planner<'_> {
         };
         self.step("store the setting in the catalog; running moves follow it");
         Ok(Edit::LimitMoveRate { bytes_per_second })
+    }
+
+    fn throttle_moves(&mut self, bytes_per_second: Option<u64>) -> Result<Edit, Refusal> {
+        self.limit_move_rate(bytes_per_second)?;
+        if bytes_per_second.is_none() {
+            self.plan.summary = "lift Kafka's throttle of replica moves".into();
+        }
+        Ok(Edit::ThrottleMoves { bytes_per_second })
     }
 
     fn cancel(&mut self, id: u64) -> Result<Edit, Refusal> {

@@ -1,9 +1,12 @@
 //! Plans changes to users.
 
+use std::collections::BTreeSet;
+
 use super::Planner;
 use crate::catalog::access::change::{check_user_name, check_verifiers};
 use crate::catalog::access::{
-    AccessChange, GRANT_COUNT_MAX, Grant, Need, Resource, USER_COUNT_MAX, User, Verifier,
+    AccessChange, CertificateId, GRANT_COUNT_MAX, Grant, Need, Resource, USER_COUNT_MAX, User,
+    Verifier,
 };
 use crate::catalog::change::listed;
 use crate::catalog::{Check, Edit, Refusal};
@@ -50,30 +53,73 @@ impl Planner<'_> {
                 "use fewer, shorter prefixes",
             ));
         }
+        self.warn_of_reach(name, grants);
         self.plan.summary = format!("grant {name} {}", described(grants));
         self.set_user(name, Some(user))
     }
 
-    pub(super) fn revoke(&mut self, name: &str, grants: &[Grant]) -> Result<Edit, Refusal> {
-        let mut user = self.existing(name)?;
-        if let Some(missing) = grants.iter().find(|it| !user.grants.contains(it)) {
-            let fix = "name it as 'ringwood user list' shows it";
-            return Err(Refusal::new(
-                Check::NotFound,
-                format!("user {name} has no grant of {missing}"),
-                fix,
-            ));
+    fn warn_of_reach(&mut self, name: &str, grants: &[Grant]) {
+        let logs = BTreeSet::from_iter(self.catalog.user_logs().map(|(_, it)| it.name.as_str()));
+        let first_covered = |it: &Grant| {
+            logs.iter()
+                .find(|log| it.covers(it.right, Resource::Log, log))
+        };
+        for grant in grants {
+            self.plan.warnings.extend(grant.warning(name, &logs));
+            if grant.resource == Resource::Log
+                && !grant.prefix.is_empty()
+                && first_covered(grant).is_none()
+                && let Some(log) = first_covered(&grant.counterpart())
+            {
+                let flag = if grant.is_topic { "--logs" } else { "--topics" };
+                self.plan.warnings.push(format!(
+                    "{grant} does not cover the log {log}; {flag} would"
+                ));
+            }
+        }
+    }
+
+    /// Up to release 0.1.3, `--topics` and `--logs` were one flag, so each also finds the other's grants.
+    pub(super) fn revoke(&mut self, name: &str, named: &[Grant]) -> Result<Edit, Refusal> {
+        let (mut user, mut grants) = (self.existing(name)?, Vec::new());
+        for grant in named {
+            let own = user.grants.get(grant);
+            let takes_other = !grant.is_exact && (grant.is_topic || own.is_none());
+            let other = user
+                .grants
+                .get(&grant.counterpart())
+                .filter(|_| takes_other);
+            if own.or(other).is_none() {
+                return Err(Refusal::new(
+                    Check::NotFound,
+                    format!("user {name} has no grant of {grant}"),
+                    "name it as 'ringwood user list' shows it; a name without '*' needs --exact",
+                ));
+            }
+            grants.extend(own.into_iter().chain(other).cloned());
         }
         user.grants.retain(|it| !grants.contains(it));
+        let remains = |it: &&Grant| {
+            // No exact grant covers a name with a star.
+            let rest = if it.is_exact { "" } else { "*" };
+            let partition = if it.is_topic { "-0" } else { "" };
+            let sample = format!("{}{rest}{partition}", it.prefix);
+            user.meets(Need::On(it.right, it.resource, &sample))
+        };
         for it in grants
             .iter()
-            .filter(|it| user.meets(Need::On(it.right, it.resource, &it.prefix)))
+            .filter(|it| !it.is_exact && user.grants.contains(&it.counterpart()))
         {
+            self.plan
+                .warnings
+                .push(format!("{name} keeps {}", it.counterpart()));
+        }
+        for it in grants.iter().filter(remains) {
             self.plan
                 .warnings
                 .push(format!("another grant still gives {name} {it}"));
         }
-        self.plan.summary = format!("revoke from {name} {}", described(grants));
+        self.plan.summary = format!("revoke from {name} {}", described(&grants));
         self.set_user(name, Some(user))
     }
 
@@ -88,6 +134,7 @@ impl Planner<'_> {
             _ => (self.existing_or_new(name)?, "set"),
         };
         user.verifiers = verifiers.to_vec();
+        user.has_one_password = verifiers.len() > 1 && self.catalog.topology.level >= Level::V4;
         if !std::mem::take(&mut user.delegated).is_empty() {
             user.serial = self.catalog.policy.last_serial + 1;
         }
@@ -105,9 +152,38 @@ impl Planner<'_> {
         self.catalog
             .require_level(Level::V3, "ACLs, quotas and passwords from Kafka clients")?;
         self.catalog.policy.check_changes(changes)?;
+        for change in changes {
+            if let AccessChange::RevokeCertificate(id) = change {
+                self.check_unused(*id)?;
+            }
+        }
         self.plan.summary = listed(changes.iter().map(AccessChange::to_string));
         self.step("store the change in the catalog; it also applies to open connections");
         Ok(Edit::Access(changes.to_vec()))
+    }
+
+    /// Refuses to shut out a running node. One that is down is not part of the quorum that commits this.
+    fn check_unused(&mut self, id: CertificateId) -> Result<(), Refusal> {
+        let (catalog, health) = (self.catalog, self.health);
+        if let Some((node, _)) = health.certificates.iter().find(|it| *it.1 == id) {
+            return Err(Refusal::new(
+                Check::Conflict,
+                format!(
+                    "node {} is running with certificate {id}",
+                    catalog.names([node])
+                ),
+                "first give it a new one from 'ringwood cert issue --force', or stop or remove the node",
+            ));
+        }
+        if catalog.policy.is_revoked(id) {
+            self.plan.warnings.push("it is revoked already".into());
+        } else if !health.down.is_empty() {
+            self.plan.warnings.push(format!(
+                "no answer from {}; a node with this certificate needs a new one before it can return",
+                catalog.names(&health.down)
+            ));
+        }
+        Ok(())
     }
 
     fn existing(&self, name: &str) -> Result<User, Refusal> {

@@ -17,7 +17,8 @@ pub(super) use found::{Found, cached, same_run};
 pub(super) use load::ReadResult;
 pub(super) use locate::{Corruption, Job, Want};
 pub(super) use purpose::{
-    BlockQuery, ChecksumReport, FetchRequest, HeadLoad, Origin, Purpose, RawPurpose, Recipient,
+    BlockQuery, ChecksumReport, FetchRequest, FragmentStep, HeadLoad, Origin, Purpose, RawPurpose,
+    Recipient,
 };
 
 use std::collections::{BTreeMap, VecDeque};

@@ -18,7 +18,19 @@ pub(crate) enum Purpose {
     /// To compare a checksum with a peer's.
     Compare(ChecksumReport),
     /// For a client that reads a large append.
-    Fragment(FetchRequest),
+    Fragment(FetchRequest, FragmentStep),
+}
+
+/// A log's start may lie within a large append, and a fragment does not tell where that ends. So a fragment
+/// from before the start takes three reads.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FragmentStep {
+    /// Reads the fragment.
+    First,
+    /// Reads the block at the start, to see whether its records begin at the fragment's offset.
+    Compare(Offset),
+    /// They do, so it reads the fragment again.
+    Confirmed,
 }
 
 /// Why bytes of a segment are read without being parsed.

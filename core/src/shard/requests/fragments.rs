@@ -7,9 +7,8 @@ use super::Requests;
 use crate::InlineVec;
 use crate::frame::code::FetchOutcome;
 use crate::id::Index;
-use crate::limits::APPEND_RECORD_COUNT_MAX;
 use crate::shard::common::{Slot, trusted_blocks};
-use crate::shard::reader::{FetchRequest, Job, Purpose, ReadResult, Want};
+use crate::shard::reader::{FetchRequest, FragmentStep, Job, Purpose, ReadResult, Want};
 
 /// Ends a reply after a stub that starts it, or else before the first stub or fragment. So an older client
 /// gets all records before one that it cannot read.
@@ -37,12 +36,21 @@ impl Requests<'_> {
         if index > group.raft().commit() {
             return self.reply_fetch(slot, &request, FetchOutcome::BeyondEnd);
         }
-        let job = Job::new(&self.cx.shape, Want::Index(index), index, 1);
-        if let Some(result) = self
-            .reader()
-            .read_blocks(slot, Purpose::Fragment(request), job)
-        {
-            self.on_fragment_read(slot, &request, result);
+        self.read_fragment(slot, &request, FragmentStep::First);
+    }
+
+    fn read_fragment(&mut self, slot: Slot, request: &FetchRequest, step: FragmentStep) {
+        let (index, group) = (Index(request.from.0), &self.replicas.groups[slot]);
+        let (want, last) = match step {
+            FragmentStep::Compare(_) => {
+                (Want::Offset(group.trims().start()), group.raft().commit())
+            }
+            _ => (Want::Index(index), index),
+        };
+        let job = Job::new(&self.cx.shape, want, last, 1);
+        let purpose = Purpose::Fragment(*request, step);
+        if let Some(result) = self.reader().read_blocks(slot, purpose, job) {
+            self.on_fragment_read(slot, request, step, result);
         }
     }
 
@@ -50,6 +58,7 @@ impl Requests<'_> {
         &mut self,
         slot: Slot,
         request: &FetchRequest,
+        step: FragmentStep,
         result: ReadResult,
     ) {
         let group = &self.replicas.groups[slot];
@@ -58,21 +67,26 @@ impl Requests<'_> {
             ReadResult::Found(found) => {
                 let block = trusted_blocks(&found.slices).next();
                 let block = block.map(|it| (it.header().first_offset, it.fragment().is_some()));
-                // The start may lie within a large append, and a fragment does not tell where that ends.
-                let is_readable = block.is_some_and(|(first, is_fragment)| {
-                    let reach = if is_fragment {
-                        APPEND_RECORD_COUNT_MAX as u64
-                    } else {
-                        1
-                    };
-                    first.0 + reach > group.trims().start().0
-                });
-                if is_readable {
-                    self.cx.counters.read_miss_bytes += found.size() as u64;
-                    let (slices, _) = found.into_owned(&mut self.cx.counters.read_copied_bytes);
-                    return self.reply_blocks(slot, request, slices);
+                let start = group.trims().start();
+                match (step, block) {
+                    (FragmentStep::Compare(own), Some((first, _))) if first == own => {
+                        self.read_fragment(slot, request, FragmentStep::Confirmed)
+                    }
+                    (FragmentStep::First, Some((first, true)))
+                        if first < start && start < group.end_offset() =>
+                    {
+                        self.read_fragment(slot, request, FragmentStep::Compare(first))
+                    }
+                    (FragmentStep::First, Some((first, _))) if first < start => {
+                        self.fetch_cold(slot, *request)
+                    }
+                    (FragmentStep::Compare(_), _) | (_, None) => self.fetch_cold(slot, *request),
+                    (FragmentStep::First | FragmentStep::Confirmed, Some(_)) => {
+                        self.cx.counters.read_miss_bytes += found.size() as u64;
+                        let (slices, _) = found.into_owned(&mut self.cx.counters.read_copied_bytes);
+                        self.reply_blocks(slot, request, slices);
+                    }
                 }
-                self.fetch_cold(slot, *request);
             }
             ReadResult::Absent if is_deleted => self.fetch_cold(slot, *request),
             ReadResult::Absent | ReadResult::Corrupt(_) => {

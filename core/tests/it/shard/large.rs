@@ -208,6 +208,27 @@ fn a_trim_within_a_large_append_leaves_its_later_records() {
 }
 
 #[test]
+fn the_fragments_of_a_trimmed_record_cannot_be_fetched() {
+    let mut log = Log::new(4);
+    let indexes = [0, 1].map(|id| {
+        assert_eq!(log.append(id, 30_000), Ok(id));
+        let stub = log.fetch(id, Isolation::None).unwrap();
+        stub.fragments().unwrap().indexes.start
+    });
+    for (start, expected) in [(1, [true, false]), (2, [true, true])] {
+        log.cluster.trim(log.group, start);
+        log.cluster.run(200);
+        let is_trimmed = |it| {
+            matches!(
+                log.fetch(it, Isolation::Fragment),
+                Err(AskError::Trimmed { .. })
+            )
+        };
+        assert_eq!(indexes.map(is_trimmed), expected);
+    }
+}
+
+#[test]
 fn retention_waits_for_an_upload_and_a_silent_client_delays_others_only_briefly() {
     let mut log = Log::new(3);
     for id in 0..20 {

@@ -1,7 +1,8 @@
-//! The settings of a broker. Only the replication throttle can be changed: it is the cluster's rate
-//! limit for moves.
+//! The settings of a broker. Only the replication throttle can be changed: it takes the place of the
+//! cluster's rate limit for moves.
 
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult as Entry;
+use ringwood_core::topology::Level;
 use ringwood_net::client::admin::Change;
 
 use super::entry;
@@ -157,6 +158,10 @@ impl Broker {
     ) -> Result<(), Error> {
         self.check_own_id(name)?;
         match rate_of(edits)?.filter(|it| *it != self.topology().move_rate_limit) {
+            Some(rate) if self.topology().level >= Level::V4 => {
+                self.change(user, &Change::ThrottleMoves(rate), is_dry_run)
+                    .await
+            }
             Some(rate) => {
                 self.change(user, &Change::LimitMoveRate(rate), is_dry_run)
                     .await

@@ -5,6 +5,7 @@ mod planner;
 
 use std::collections::BTreeMap;
 
+use ringwood_core::catalog::in_sync_warning;
 use ringwood_core::client::{AppendError, check_batch};
 use ringwood_core::log::block::batch::NO_TIMESTAMP;
 use ringwood_net::client::admin::{LogView, Overview};
@@ -86,6 +87,14 @@ impl Topic<'_> {
         let in_sync_min = settings::in_sync_min(first.voters.len(), first.has_spare);
         let all = settings::with_defaults(&set, in_sync_min);
         all.map(|(name, value, _)| (name.into(), value)).collect()
+    }
+
+    /// Which of its settings is not honoured, in its partition with the fewest replicas.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        let fewest = self.partitions.iter().map(|it| it.voters.len()).min()?;
+        in_sync_warning(&self.partitions[0].settings, fewest)
     }
 
     #[must_use]

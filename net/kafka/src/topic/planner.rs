@@ -55,7 +55,9 @@ impl Planner {
         }
     }
 
-    pub(crate) fn default_replicas(self) -> usize {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn default_replicas(self) -> usize {
         self.node_count.min(FAULT_TOLERANT_COUNT)
     }
 

@@ -17,7 +17,7 @@ const KEYS: [&str; 5] = ["endpoints", "cluster", "tls-cert", "tls-key", "tls-ca"
 pub const DESTRUCTIVE: &str = "log alter, log delete, log trim, log fence, log accept-loss, topic alter, \
     topic delete, consumer seek, consumer delete, member remove, member replace, member set-address, \
     node drain, op cancel, cluster set, cluster upgrade, user revoke, user password, user delete, \
-    lease release, check perf";
+    cert revoke, lease release, check perf";
 
 #[derive(Clone, Debug, clap::Args)]
 #[group(id = "profile_flags")]
@@ -28,6 +28,9 @@ pub struct Flags {
     /// Where the endpoints came from; `None` if the verb takes no profile.
     #[arg(skip)]
     pub endpoints_source: Option<ValueSource>,
+    /// Neither a flag nor a variable gives the endpoints.
+    #[arg(skip)]
+    pub has_default_endpoints: bool,
     /// The verb is one of [`DESTRUCTIVE`].
     #[arg(skip)]
     pub is_destructive: bool,
@@ -146,6 +149,13 @@ pub fn apply(global: &mut Global) -> Result<(), clap::Error> {
         return Err(error("RINGWOOD_CLUSTER", cause, CONFLICT_FIX));
     }
     match source {
+        ValueSource::DefaultValue if is_destructive && profile.endpoints.is_empty() => {
+            let cause = format!(
+                "profile {name} has no endpoints, so this command would change the cluster on this machine"
+            );
+            let fix = "add 'endpoints' to the profile, or give --endpoints; nothing was changed";
+            return Err(error(path(&name).display(), cause, fix));
+        }
         _ if profile.endpoints.is_empty() => {}
         ValueSource::DefaultValue => global.endpoints = profile.endpoints,
         ValueSource::EnvVariable

@@ -20,6 +20,8 @@ use crate::cli::refusal;
 use crate::cli::tls::{CA_FILE, GOSSIP_KEY_FILE};
 
 pub const CA_KEY_FILE: &str = "ca.key";
+/// The certificates that have been issued or replaced, without their keys. It outlasts their own files.
+pub const ISSUED_FILE: &str = "issued.pem";
 pub const YEAR: Duration = Duration::from_secs(365 * 86_400);
 /// A certificate is valid from this long ago, in case a clock is behind.
 const BACKDATE: Duration = Duration::from_secs(3600);
@@ -176,8 +178,25 @@ impl Authority<'_> {
             staged.iter().for_each(|it| drop(fs::remove_file(it)));
             return Err(refusal::refused(error).fix(format!("check that {CA_KEY_FILE} belongs to the first certificate in {CA_FILE}, and that it has not expired")));
         }
+        self.record(&[&path, &staged[1]])?;
         staged.iter().try_for_each(|it| publish(it))?;
         Ok(path)
+    }
+
+    /// Adds the certificates in these files to [`ISSUED_FILE`], unless it has them.
+    fn record(&self, files: &[&Path]) -> Result<(), Failure> {
+        let path = self.0.join(ISSUED_FILE);
+        let known = fs::read_to_string(&path).unwrap_or_default();
+        let texts = files.iter().flat_map(fs::read_to_string);
+        let is_new = |it: &String| {
+            pem::certificates(it.as_bytes()).is_ok()
+                && !it.contains("PRIVATE KEY")
+                && !known.contains(it)
+        };
+        let text = String::from_iter(texts.filter(is_new).map(|it| it + "\n"));
+        let file = OpenOptions::new().append(true).create(true).open(&path);
+        file.and_then(|mut it| it.write_all(text.as_bytes()).and_then(|()| it.sync_all()))
+            .map_err(|error| file_failure(&path, error).fix("use a writable --dir"))
     }
 
     fn issuer(&self) -> Result<Issuer<'static, KeyPair>, Failure> {

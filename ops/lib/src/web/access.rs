@@ -4,9 +4,12 @@ use std::net::IpAddr;
 
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
+use axum::http::header::CONNECTION;
 use axum::middleware::{Next, from_fn_with_state};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
+use ringwood_core::catalog::access::Certificate;
+use ringwood_net::clock;
 use ringwood_net::security::audit::{Actor, Kind};
 use ringwood_net::security::{Principal, Security};
 
@@ -14,8 +17,8 @@ use ringwood_net::security::{Principal, Security};
 #[derive(Clone, Debug)]
 pub(super) enum Transport {
     Plaintext,
-    /// With the owner of the client's certificate.
-    Tls(Option<Principal>),
+    /// With the client's certificate and its owner.
+    Tls(Option<(Principal, Certificate)>),
 }
 
 /// Restricts the existing routes to users who may run `status`, and adds the [`Principal`] to their
@@ -42,7 +45,7 @@ async fn audit(
         _ => return response,
     };
     let principal = match &transport {
-        Transport::Tls(principal) => principal.as_ref(),
+        Transport::Tls(holder) => holder.as_ref().map(|it| &it.0),
         Transport::Plaintext => None,
     };
     // The other parameters may quote records.
@@ -59,8 +62,16 @@ async fn check(
     mut request: Request,
     next: Next,
 ) -> Result<Response, (StatusCode, &'static str)> {
+    let certificate = match &transport {
+        Transport::Tls(Some((_, it))) => Some(*it),
+        _ => None,
+    };
+    let outdated = || refuse_outdated(&security, certificate?);
+    if let Some(refusal) = outdated() {
+        return Ok(refusal);
+    }
     let principal = match transport {
-        Transport::Tls(Some(principal)) => principal,
+        Transport::Tls(Some((principal, _))) => principal,
         _ if security.accepts_plaintext() => Principal::Anonymous,
         Transport::Plaintext => {
             return Err((
@@ -82,5 +93,23 @@ async fn check(
         ));
     }
     request.extensions_mut().insert(principal);
-    Ok(next.run(request).await)
+    let response = next.run(request).await;
+    Ok(outdated().unwrap_or(response))
+}
+
+/// The refusal closes the connection, because the client may have a new certificate.
+fn refuse_outdated(security: &Security, certificate: Certificate) -> Option<Response> {
+    let cause = match security.policy().is_revoked(certificate.id) {
+        true => certificate.id.refusal(),
+        false if certificate.has_lapsed(clock::date()) => "the certificate has expired".into(),
+        false => return None,
+    };
+    Some(
+        (
+            StatusCode::UNAUTHORIZED,
+            [(CONNECTION, "close")],
+            cause + "\n",
+        )
+            .into_response(),
+    )
 }

@@ -151,11 +151,11 @@ async fn open(stream: TcpStream, from: SocketAddr, security: Option<Security>, r
     match timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await {
         Ok(Ok(stream)) => {
             let chain = stream.get_ref().1.peer_certificates();
-            let principal = security.principal(chain.unwrap_or_default());
-            if principal.is_some() {
+            let holder = security.holder(chain.unwrap_or_default());
+            if holder.is_some() {
                 security.await_policy().await;
             }
-            serve(stream, Transport::Tls(principal), routes).await;
+            serve(stream, Transport::Tls(holder), routes).await;
         }
         Ok(Err(error)) => {
             if let Some(cause) = handshake_failure(&error) {

@@ -1,6 +1,7 @@
 //! The verbs that change a running cluster. Each prints a plan, asks for confirmation, commits the
 //! change, and may wait for it.
 
+pub(crate) mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod leader;
 pub(crate) mod logs;
@@ -239,7 +240,7 @@ impl Flags {
         global: &Global,
         completion: impl Future<Output = Result<(), Failure>>,
     ) -> Result<Exit, Failure> {
-        let plan = client.plan(&change).await.map_err(|error| match error {
+        let mut plan = client.plan(&change).await.map_err(|error| match error {
             CatalogError::Refused(it) if it.check == Check::NotUpgraded && change == Change::Upgrade => {
                 Failure::new(Exit::Refused, it.reason).fix("run the new release on every node first")
             }
@@ -250,6 +251,12 @@ impl Flags {
             }
             error => catalog_failure(error),
         })?;
+        if let Change::ReplaceMember { old, new } = &change
+            && old == new
+            && client.tls().is_some()
+        {
+            plan.warnings.push(format!("the certificate of the old {old} keeps all rights; give the new node its own, then {}", certificates::HOW_TO_REVOKE));
+        }
         self.commit(client, change, plan, ask, global, completion)
             .await
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use ringwood_core::catalog::in_sync_warning;
 use ringwood_kafka::topic::{self, Edit, Planner, Replicas, Topic};
 use ringwood_net::client::Client;
 use ringwood_net::client::admin::{Change, Overview, Plan};
@@ -223,6 +224,8 @@ async fn create(client: &Client, args: Create, global: &Global) -> Result<Exit, 
         let summary = format!("create topic {name} with {count} partition{plural}");
         let mut plan = plan(client, &change, summary).await?;
         add_steps(&mut plan, &Settings::new(), &settings);
+        let voters = replicas.map_or(planner.default_replicas(), |it| it.count);
+        plan.warnings.extend(in_sync_warning(&settings, voters));
         let logs = Vec::from_iter((0..count).map(|index| topic::log_name(name, index)));
         let elected = logs::await_leaders(client, &logs, global);
         (args
@@ -251,6 +254,8 @@ async fn alter(client: &Client, args: Alter, global: &Global) -> Result<Exit, Fa
     let change = planner.alter(topic.logs(), replicas, &old, &new);
     let mut plan = plan(client, &change, format!("alter topic {}", topic.name)).await?;
     add_steps(&mut plan, &old, &new);
+    let voters = replicas.map_or(topic.partitions[0].voters.len(), |it| it.count);
+    plan.warnings.extend(in_sync_warning(&new, voters));
     let ask = replicas.map_or(Ask::OnTerminal, |_| Ask::Always);
     let done = async { Ok(()) };
     args.flags
@@ -328,6 +333,7 @@ fn summary(topic: &Topic<'_>) -> Value {
         "size_bytes": size(topic).map(Wide),
         "archived_bytes": Wide(logs::archived_size(topic.partitions.iter().copied())),
         "settings": topic.settings(),
+        "warnings": topic.warning().as_slice(),
     })
 }
 
@@ -385,6 +391,7 @@ async fn describe(
     );
     let line = |(name, value): (&String, &String)| format!("  {name}={}\n", value.escape_debug());
     text.extend(set.iter().map(line));
+    text.extend(topic.warning().map(|it| format!("warning: {it}\n")));
     let mut document = summary(&topic);
     if all {
         text += "defaults:\n";

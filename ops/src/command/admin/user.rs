@@ -1,5 +1,6 @@
 //! `user`: lists users, and changes their grants and passwords.
 
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, Read};
 
 use base64::Engine;
@@ -7,6 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ringwood_core::catalog::access::{
     Selector, TOKEN_USER_PREFIX, USER_NAME_SIZE_MAX, is_valid_user_name,
 };
+use ringwood_core::topology::{Level, main_name};
 use ringwood_net::client::admin::Change;
 use ringwood_net::clock;
 use ringwood_net::security::{Grant, Resource, Right};
@@ -32,6 +34,8 @@ const PASSWORD_SIZE_MAX: usize = 1024;
 Examples:
   ringwood user grant alice read,append --logs orders
   ringwood user grant bob read --logs '*' --groups billing
+  ringwood user grant dave read --topics orders --groups billing --exact
+  ringwood user grant prometheus describe --topics '*' --groups '*'
   ringwood user grant carol admin --cluster
   ringwood user password bob < password.txt"
 )]
@@ -44,7 +48,7 @@ pub(crate) struct Args {
 enum Subcommand {
     /// List the users with their grants, Kafka ACLs and quotas; only an administrator sees other users
     List,
-    /// Give a user rights on all names that start with a prefix
+    /// Give a user rights on all names that start with a prefix, or on exact names
     Grant(Grants),
     /// Remove grants
     Revoke(Grants),
@@ -79,12 +83,15 @@ struct Grants {
     /// The user
     #[arg(value_parser = parse_user)]
     user: String,
-    /// One or more of read, append and admin
+    /// One or more of describe, read, append and admin
     #[arg(required = true, value_name = "RIGHT,..", value_parser = parse_rights)]
     rights: Vec<Rights>,
-    /// Logs and Kafka topics with these prefixes; '*' for all
-    #[arg(long, visible_alias = "topics", aliases = ["log", "topic"], group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
+    /// Logs with these prefixes, including partitions (TOPIC-N); '*' for all
+    #[arg(long, alias = "log", group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
     logs: Vec<String>,
+    /// Kafka topics with these prefixes, and no other logs; '*' for all
+    #[arg(long, alias = "topic", group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
+    topics: Vec<String>,
     /// Kafka consumer groups with these prefixes; '*' for all
     #[arg(long, alias = "group", group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
     groups: Vec<String>,
@@ -97,29 +104,33 @@ struct Grants {
     /// The cluster: 'read' shows its status, and 'admin' allows everything
     #[arg(long, group = "resource")]
     cluster: bool,
+    /// Take the prefixes as whole names; one that ends in '*' stays a prefix
+    #[arg(long)]
+    exact: bool,
     #[command(flatten)]
     flags: Flags,
 }
 
 impl Grants {
     fn list(&self) -> Vec<Grant> {
-        let cluster = Vec::from_iter(self.cluster.then(String::new));
+        let cluster = Vec::from_iter(self.cluster.then(|| "*".to_owned()));
         let scopes = [
-            (Resource::Cluster, &cluster),
-            (Resource::Log, &self.logs),
-            (Resource::Group, &self.groups),
-            (Resource::Transaction, &self.transactions),
-            (Resource::Lease, &self.leases),
+            (Resource::Cluster, false, &cluster),
+            (Resource::Log, false, &self.logs),
+            (Resource::Log, true, &self.topics),
+            (Resource::Group, false, &self.groups),
+            (Resource::Transaction, false, &self.transactions),
+            (Resource::Lease, false, &self.leases),
         ];
         let mut grants = Vec::new();
-        for (resource, prefixes) in scopes {
+        for (resource, is_topic, prefixes) in scopes {
             for prefix in prefixes {
-                grants.extend(
-                    self.rights
-                        .iter()
-                        .flatten()
-                        .map(|right| Grant::new(*right, resource, prefix)),
-                );
+                for right in self.rights.iter().flatten() {
+                    let mut grant = Grant::new(*right, resource, prefix.trim_end_matches('*'));
+                    grant.is_topic = is_topic;
+                    grant.is_exact = self.exact && !prefix.ends_with('*');
+                    grants.push(grant);
+                }
             }
         }
         grants
@@ -128,7 +139,7 @@ impl Grants {
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
-    let (change, flags, ask) = match args.subcommand {
+    let (mut change, flags, ask) = match args.subcommand {
         Subcommand::List => return list(global).await,
         Subcommand::Password {
             user,
@@ -161,6 +172,16 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     }
     if matches!(&change, Change::Grant { user, .. } if user == "*") {
         output::message("warning: this grant applies to a user named '*', not to all users");
+    }
+    if let Change::Grant { grants, .. } = &mut change
+        && grants.iter().any(|it| it.is_topic)
+        && client.level().await.map_err(catalog_failure)? < Level::V4
+    {
+        grants.iter_mut().for_each(|it| it.is_topic = false);
+        output::message(
+            "warning: below feature level 4, --topics is stored as --logs, and covers every log with the prefix, \
+             even a partition of another topic; replace the grant after 'ringwood cluster upgrade'",
+        );
     }
     flags.run(&client, change, ask, global).await
 }
@@ -248,8 +269,19 @@ async fn list(global: &Global) -> Result<Exit, Failure> {
     let client = connect::open(global).await?;
     let users = client.users().await.map_err(catalog_failure)?;
     let (acls, quotas) = client.acls_and_quotas().await.map_err(catalog_failure)?;
+    let cluster = client.cluster();
+    let logs = cluster.logs.iter().map(|it| it.name.as_str());
+    let (logs, mut warnings) = (
+        BTreeSet::from_iter(logs.filter(|it| main_name(it).is_none())),
+        Vec::new(),
+    );
     let mut table = output::table(&["USER", "PASSWORD", "GRANTS"]);
     for user in &users {
+        warnings.extend(
+            user.grants
+                .iter()
+                .filter_map(|it| it.warning(&user.name, &logs)),
+        );
         let grants: Vec<_> = user.grants.iter().map(Grant::to_string).collect();
         let grants = if grants.is_empty() {
             "-".into()
@@ -279,6 +311,9 @@ async fn list(global: &Global) -> Result<Exit, Failure> {
     {
         text = text + "\n" + &output::table_text(&mut table);
     }
+    for warning in &warnings {
+        output::message(format!("warning: {warning}"));
+    }
     let users = Vec::from_iter(users.iter().map(
         |it| json!({ "name": it.name, "has_password": it.has_password, "grants": it.grants }),
     ));
@@ -293,7 +328,7 @@ async fn list(global: &Global) -> Result<Exit, Failure> {
     }));
     print(
         global,
-        &json!({ "schema": "ringwood.users/v1", "users": users, "acls": acls, "quotas": quotas }),
+        &json!({ "schema": "ringwood.users/v1", "users": users, "acls": acls, "quotas": quotas, "warnings": warnings }),
         &text,
     )
 }
@@ -314,10 +349,11 @@ fn parse_rights(text: &str) -> Result<Rights, String> {
 
 fn parse_right(text: &str) -> Result<Right, String> {
     match text.to_ascii_lowercase().as_str() {
+        "describe" => Ok(Right::Describe),
         "read" => Ok(Right::Read),
         "append" | "write" => Ok(Right::Append),
         "admin" => Ok(Right::Admin),
-        _ => Err("expected read, append or admin".into()),
+        _ => Err("expected describe, read, append or admin".into()),
     }
 }
 
@@ -327,7 +363,7 @@ fn parse_prefix(text: &str) -> Result<String, String> {
     match text.strip_suffix('*').unwrap_or(text) {
         _ if text.is_empty() => Err("the prefix is empty; use '*' for all names".into()),
         prefix if prefix.contains('*') => Err("'*' may only end a prefix".into()),
-        prefix => Ok(prefix.to_owned()),
+        _ => Ok(text.to_owned()),
     }
 }
 
@@ -342,7 +378,7 @@ mod tests {
             let text: String = (0..random.usize(..5))
                 .map(|_| ['a', 'é', '*', ' ', '-'][random.usize(..5)])
                 .collect();
-            match parse_prefix(&text) {
+            match parse_prefix(&text).map(|it| it.replace('*', "")) {
                 Ok(prefix) => assert_eq!(
                     (prefix.is_empty(), &*prefix),
                     (text.trim() == "*", text.trim().trim_end_matches('*'))

@@ -3,6 +3,7 @@
 mod clients;
 mod data;
 mod features;
+mod grants;
 mod level_3;
 mod upgrade;
 

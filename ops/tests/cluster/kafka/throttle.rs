@@ -123,3 +123,36 @@ async fn a_client_in_debt_is_answered_and_then_held_until_its_quota_is_raised_or
     mixed.send(9, &numbered(0, false));
     assert_eq!(mixed.produced().base_offset, end + 2);
 }
+
+#[tokio::test]
+async fn a_held_request_is_dropped_once_its_client_has_left() {
+    let http = unused_address();
+    let brokers = Brokers::start(1, &format!("--http {http}"));
+    let admin = brokers.fleet.client().await;
+    let set = async |rate| {
+        let (user, client) = (Selector::Absent, Selector::Default);
+        let (entity, direction) = (Entity { user, client }, Direction::Produce);
+        let change = AccessChange::SetQuota {
+            entity,
+            direction,
+            rate,
+        };
+        admin.apply(&Change::Access(vec![change])).await.unwrap();
+    };
+    let await_held = |count| {
+        eventually("so many are held", || {
+            scrape(&http)["kafka_throttled_connections"] == count
+        })
+    };
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 1, 1, &[]);
+    set(Some(20)).await;
+    raw.produce("t", 0, record(vec![0; 100_000]));
+    (0..2).for_each(|_| raw.send(9, &produce("t", 0, record(vec![0; 5000]))));
+    await_held(1.0);
+    drop(raw);
+    set(None).await;
+    await_held(0.0);
+    let retried = brokers.connect("n1").produce("t", 0, record("again"));
+    assert_eq!(retried.base_offset, 1);
+}

@@ -282,8 +282,8 @@ fn transactions_survive_the_loss_of_the_coordinator_and_of_a_leader() {
 }
 
 #[test]
-fn an_operator_aborts_a_whole_transaction_or_one_that_has_lost_its_coordinator() {
-    let brokers = start();
+fn an_operator_aborts_a_whole_transaction_and_cannot_leave_one_without_an_end() {
+    let mut brokers = start();
     let mut producer = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
     producer.begin(&brokers, "stuck", 1);
     producer.abort_as_operator(&brokers, 1);
@@ -293,11 +293,23 @@ fn an_operator_aborts_a_whole_transaction_or_one_that_has_lost_its_coordinator()
 
     let mut producer = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
     producer.begin(&brokers, "orphaned", 1);
-    brokers.fleet.run("log delete __kafka_groups --yes");
-    for partition in PARTITIONS {
-        producer.abort_as_operator(&brokers, partition);
+    let delete = "log delete __kafka_groups --yes";
+    for command in [delete, "log trim __kafka_groups --before 1"] {
+        brokers.fleet.fails(5, command, "open transactions in t-0");
+    }
+    // A program can still trim the log, and so can retention.
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().build().unwrap().block_on(async {
+        let client = brokers.fleet.client().await;
+        let end = client.end_offset("__kafka_groups").await.unwrap();
+        client.trim("__kafka_groups", end).await.unwrap();
+    });
+    brokers.fleet.running.clear();
+    for name in ["n1", "n2", "n3"] {
+        brokers.serve(name);
     }
     brokers.assert_committed("");
+    brokers.fleet.run(delete);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Users, ACLs and quotas. The model's nodes have no TLS, so it checks only that these are kept.
+//! Users, ACLs, quotas and revoked certificates. The model's nodes have no TLS, so it checks only that these are kept.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -6,7 +6,9 @@ use std::time::Instant;
 
 use fastrand::Rng;
 use ringwood_core::catalog::access::acl::{Acl, Kind, Operation};
-use ringwood_core::catalog::access::{AccessChange, Direction, Entity, Selector, Verifier};
+use ringwood_core::catalog::access::{
+    AccessChange, CertificateId, Direction, Entity, Selector, Verifier,
+};
 use ringwood_net::client::admin::Change;
 use ringwood_net::security::{Grant, Resource, Right};
 use ringwood_testing::{Fleet, eventually};
@@ -40,6 +42,15 @@ fn read(fleet: &Fleet) -> State {
             .filter(|it| it.pointer(field) == value.as_ref());
         state.extend(items.map(|it| (it.pointer(name).unwrap().as_str().unwrap().into(), what)));
     }
+    if fleet.binary == ringwood_testing::current() {
+        let revoked = fleet.column("cert list --timeout 60s", "certificates", "id");
+        let user = |id: &str| format!("u{}", &id[31..]);
+        state.extend(
+            revoked
+                .iter()
+                .map(|it| (user(it.as_str().unwrap()), "certificate")),
+        );
+    }
     state
 }
 
@@ -60,6 +71,7 @@ fn change(user: String, what: &str, is_set: bool) -> Change {
                 grants: vec![Grant::new(Right::Read, Resource::Log, "a")],
             };
         }
+        "certificate" => AccessChange::RevokeCertificate(CertificateId(user[1..].parse().unwrap())),
         "ACL" if is_set => AccessChange::AddAcl(acl),
         "ACL" => AccessChange::RemoveAcl(acl),
         "quota" => AccessChange::SetQuota {
@@ -101,13 +113,15 @@ impl Access {
             .build()
             .unwrap();
         let client = runtime.block_on(fleet.client());
-        for what in ["grant", "password", "ACL", "quota"]
+        for what in ["grant", "password", "ACL", "quota", "certificate"]
             .into_iter()
-            .take(if is_upgraded { 4 } else { 1 })
+            .take(if is_upgraded { 5 } else { 1 })
         {
             let (mut state, began) = (self.0.last().unwrap().0.clone(), Instant::now());
             let item = (format!("u{}", rng.u8(..4)), what);
-            let is_set = state.insert(item.clone()) || what == "grant" || !state.remove(&item);
+            let is_set = state.insert(item.clone())
+                || matches!(what, "grant" | "certificate")
+                || !state.remove(&item);
             let change = change(item.0, what, is_set);
             eventually("the user is changed", || {
                 runtime.block_on(client.apply(&change)).is_ok()

@@ -96,6 +96,13 @@ fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
     assert!(!has_lag("viewer", "secret"));
     let names_topic = |user| https(Some(user), "/metrics").1.contains("topic=\"log\"");
     assert!(names_topic("admin") && !names_topic("viewer"));
+    admin("cert issue --user scraper", "");
+    admin(
+        "user grant scraper describe --groups * --topics log --exact",
+        "",
+    );
+    assert!(has_lag("scraper", "secret") && names_topic("scraper"));
+    assert_eq!(https(Some("scraper"), "/api/records?log=log-0").0, 403);
     let page = |user| serde_json::from_str::<Value>(&https(Some(user), "/api/cluster").1).unwrap();
     assert!(page("admin")["operations"][0]["summary"].is_string());
     assert!(page("viewer")["operations"] == json!([]) && page("viewer")["logs"]["total"] != 0);

@@ -1,4 +1,4 @@
-//! Aborts transactions for an operator, and those that a recovery has left without an end.
+//! Aborts transactions for an operator, and those that are left without an end.
 //!
 //! WriteTxnMarkers names one partition, and goes to that partition's leader. If only that partition
 //! aborted, the producer could still commit the others. So the listener passes the request to the
@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::now;
 use crate::access::{Operation, User};
+use crate::group::store::LOG;
 use crate::group::table::Groups;
 use crate::names::partition_of;
 use crate::wire::transaction::{Marker, Producer};
@@ -100,12 +101,13 @@ impl Broker {
     }
 
     /// A recovery can take a transaction's marker from a partition, or the transaction from the coordinator.
-    /// Its records may be incomplete too, so it is aborted there.
+    /// So can deleting or trimming the log of groups. Its records may be incomplete too, so it is aborted there.
     async fn abort_orphans(&self) {
-        let topology = self.topology();
-        if era_of(topology.revision) == 0 {
-            return;
+        // Without the log, there are no coordinated transactions. A deleted one returns with the next request.
+        while era_of(self.topology().revision) == 0 && self.client.log_id(LOG).is_none() {
+            sleep(ORPHAN_PAUSE).await;
         }
+        let topology = self.topology();
         let partitions = topology.logs.iter();
         let mut unchecked =
             Vec::from_iter(partitions.filter(|it| partition_of(&it.1.name).is_some()));
@@ -132,7 +134,7 @@ impl Broker {
             {
                 self.client.abort_transaction(log, open).await.ok()?;
                 self.log(format_args!(
-                    "{name}: aborted the transaction at offset {}, whose end was lost in a recovery",
+                    "{name}: aborted the transaction at offset {}, whose end was lost in a recovery, or with records of {LOG}",
                     open.first_offset
                 ));
             }

@@ -8,10 +8,10 @@ use std::time::Duration;
 use axum::extract::{Query, State};
 use axum::{Extension, Json};
 use ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
-use ringwood_core::catalog::access::acl::{Kind, Operation};
+use ringwood_core::catalog::access::acl::Kind;
 use ringwood_kafka::{ConsumerGroup, PartitionOffset};
 use ringwood_net::client::Client;
-use ringwood_net::security::{Principal, Resource, Right};
+use ringwood_net::security::{Principal, Resource};
 use serde_json::{Value, json};
 
 use super::page::Listing;
@@ -47,12 +47,8 @@ pub(super) async fn lags(context: &Context, principal: &Principal) -> Option<Lag
         return None;
     }
     let all = context.lags.value_if_ready().await?;
-    let policy = context.security.policy();
-    let sees_group =
-        |it: &str| (context.security).allows(principal, Right::Read, Resource::Group, it);
-    let sees = |it: &[String]| {
-        sees_group(&it[0]) && policy.permits(principal, Operation::Describe, Kind::Topic, &it[1])
-    };
+    let sees_group = |it: &str| context.shows(principal, Kind::Group, it);
+    let sees = |it: &[String]| sees_group(&it[0]) && context.shows(principal, Kind::Topic, &it[1]);
     let groups = all.groups.iter().filter(|it| sees_group(&it.0));
     let topics = all.topics.iter().filter(|it| sees(&it.0));
     let partitions = all.partitions.iter().filter(|it| sees(&it.0));
@@ -129,7 +125,7 @@ fn total_lag<'a>(partitions: impl IntoIterator<Item = &'a PartitionOffset>) -> O
     (partitions.into_iter()).try_fold(0, |sum: u64, it| Some(sum.saturating_add(it.lag?)))
 }
 
-/// A group as one user sees it. As on the Kafka port, offsets need `read` on their topic.
+/// A group as one user sees it. As on the Kafka port, offsets need `describe` on their topic.
 struct Visible<'a> {
     group: &'a ConsumerGroup,
     topics: BTreeSet<&'a String>,
@@ -138,7 +134,7 @@ struct Visible<'a> {
 impl<'a> Visible<'a> {
     fn new(context: &Context, principal: &Principal, group: &'a ConsumerGroup) -> Self {
         let mut topics = BTreeSet::from_iter(group.partitions.iter().map(|it| &it.topic));
-        topics.retain(|it| context.allows_topic(principal, Right::Read, it));
+        topics.retain(|it| context.security.policy().permits_offsets(principal, it));
         Self { group, topics }
     }
 
@@ -165,9 +161,9 @@ pub(super) async fn list(
     Extension(principal): Extension<Principal>,
     Query(listing): Query<Listing>,
 ) -> Reply {
-    let (groups, security) = (context.groups.value().await?, &context.security);
+    let groups = context.groups.value().await?;
     let groups = (groups.iter())
-        .filter(|it| security.allows(&principal, Right::Read, Resource::Group, &it.name))
+        .filter(|it| context.shows(&principal, Kind::Group, &it.name))
         .map(|it| Visible::new(&context, &principal, it));
     Ok(Json(listing.select(
         groups,
@@ -181,7 +177,9 @@ pub(super) async fn describe(
     Extension(principal): Extension<Principal>,
     Query(listing): Query<Listing>,
 ) -> Reply {
-    context.require(&principal, Resource::Group, &listing.name)?;
+    if !context.shows(&principal, Kind::Group, &listing.name) {
+        context.require(&principal, Resource::Group, &listing.name)?;
+    }
     let groups = context.groups.value().await?;
     let group = groups.iter().find(|it| it.name == listing.name);
     let group = group.ok_or_else(|| not_found("consumer group", &listing.name))?;

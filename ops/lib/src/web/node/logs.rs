@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use axum::extract::{Query, State};
 use axum::{Extension, Json};
+use ringwood_core::catalog::access::acl::Kind;
 use ringwood_kafka::topic::{self, Topic};
 use ringwood_net::client::admin::{LogView, Overview};
-use ringwood_net::security::{Principal, Resource, Right};
+use ringwood_net::security::{Principal, Resource};
 use serde_json::{Value, json};
 
 use super::page::{Listing, LogRow};
@@ -64,13 +65,6 @@ impl Logs {
     }
 }
 
-/// As on the Kafka port, any right on a topic shows its partitions and settings.
-fn is_visible(context: &Context, principal: &Principal, topic: &str) -> bool {
-    [Right::Read, Right::Append]
-        .into_iter()
-        .any(|it| context.allows_topic(principal, it, topic))
-}
-
 /// Any grant shows this, as it does in `log describe`.
 pub(super) async fn log(
     State(context): State<Arc<Context>>,
@@ -84,7 +78,7 @@ pub(super) async fn log(
         .ok_or_else(|| not_found("log", &name))?;
     let view = logs.overview.logs.iter().find(|it| it.name == name);
     let topic = topic::partition_of(&name)
-        .filter(|(topic, _)| is_visible(&context, &principal, topic))
+        .filter(|(topic, _)| context.shows(&principal, Kind::Topic, topic))
         .and_then(|(topic, _)| topic::find(&logs.overview, topic))
         .filter(|it| it.partitions.iter().any(|it| it.name == name));
     let mut reply = json!(log);
@@ -129,7 +123,7 @@ pub(super) async fn topics(
 ) -> Reply {
     let logs = &context.cluster.value().await?.logs;
     let mut topics = topic::all(logs.catalog()?);
-    topics.retain(|it| is_visible(&context, &principal, it.name));
+    topics.retain(|it| context.shows(&principal, Kind::Topic, it.name));
     Ok(Json(listing.select(
         topics,
         |it| [it.name],
@@ -143,7 +137,7 @@ pub(super) async fn topic(
     Query(listing): Query<Listing>,
 ) -> Reply {
     let name = &listing.name;
-    if !is_visible(&context, &principal, name) {
+    if !context.shows(&principal, Kind::Topic, name) {
         context.require(&principal, Resource::Log, &format!("{name}-"))?;
     }
     let logs = &context.cluster.value().await?.logs;
@@ -152,6 +146,11 @@ pub(super) async fn topic(
     let changed = topic.settings();
     let mut settings = topic.all_settings();
     settings.retain(|name, _| changed.contains_key(name) || MAIN_SETTINGS.contains(&name.as_str()));
+    if let Some(value) = settings.get_mut("min.insync.replicas")
+        && topic.warning().is_some()
+    {
+        *value += " (not honoured: a majority acknowledges each write)";
+    }
     let settings = settings.into_iter();
     reply["settings"] = Value::from_iter(
         settings.map(|(name, value)| json!([name, value, !changed.contains_key(&name)])),

@@ -35,6 +35,7 @@ use axum::routing::get;
 use axum::{Extension, Json, Router};
 use prometheus_client::encoding::prometheus_text;
 use ringwood_core::catalog::access::Need;
+use ringwood_core::catalog::access::acl::{Kind, Operation};
 use ringwood_kafka::{ConsumerGroup, Counters};
 use ringwood_net::Node;
 use ringwood_net::client::lease::LeaseInfo;
@@ -181,9 +182,9 @@ impl Context {
         })
     }
 
-    /// As on the Kafka port, a grant covers a topic if it covers all possible partitions.
-    fn allows_topic(&self, principal: &Principal, right: Right, topic: &str) -> bool {
-        (self.security).allows(principal, right, Resource::Log, &format!("{topic}-"))
+    /// As on the Kafka port, any grant on a topic or a group shows it, and so does an ACL to describe it.
+    fn shows(&self, principal: &Principal, kind: Kind, name: &str) -> bool {
+        (self.security.policy()).permits(principal, Operation::Describe, kind, name)
     }
 
     async fn observation(&self) -> Result<NodeObservation, Refusal> {

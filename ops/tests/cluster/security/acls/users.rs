@@ -122,8 +122,6 @@ fn no_idle_connection_late_request_or_failed_write_keeps_a_right() {
     let admin = &mut connect(&fleet, &address);
     add_reader(admin, "bob");
     let mut idle = log_in(connect(&fleet, &address), "bob").unwrap();
-    fleet.feed("user password bob", "another");
-    assert!(is_served(&mut idle));
     fleet.run("user delete bob --yes");
     add_reader(admin, "bob");
     assert!(!is_served(&mut idle));
@@ -145,6 +143,26 @@ fn no_idle_connection_late_request_or_failed_write_keeps_a_right() {
     std::fs::create_dir(&copy).unwrap();
     fleet.run("user delete bob --yes");
     fleet.fails(8, "read app-0 --tls-cert certs/bob.crt", "no grants");
+}
+
+#[test]
+fn a_changed_password_stops_the_old_one_and_its_connections() {
+    let (fleet, address) = start();
+    let admin = &mut connect(&fleet, &address);
+    let bob = || log_in(connect(&fleet, &address), "bob");
+    let other =
+        new!(AlterUserScramCredentialsRequest, upsertions: vec![password("bob").with_mechanism(2)]);
+    add_reader(admin, "bob");
+    let mut open = bob().unwrap();
+    assert_eq!(admin.call(0, &other).results[0].error_code, 0);
+    assert!(bob().is_none() && !is_served(&mut open));
+
+    fleet.feed("user password bob", PASSWORD);
+    let mut open = bob().unwrap();
+    fleet.run("user grant bob read --cluster");
+    assert!(is_served(&mut open));
+    fleet.feed("user password bob", "another");
+    assert!(!is_served(&mut open));
 }
 
 #[test]

@@ -1,0 +1,30 @@
+//! The receiving half of a socket, which can be asked about while TLS reads from it.
+
+use std::cell::RefCell;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt;
+use tokio::io::{AsyncRead, Interest, ReadBuf};
+use tokio::net::tcp::ReadHalf;
+
+pub(super) struct Incoming<'a>(pub(super) RefCell<ReadHalf<'a>>);
+
+impl Incoming<'_> {
+    /// Whether the end of the stream has arrived, even behind unread requests.
+    pub(super) fn is_closed(&self) -> bool {
+        let ready = self.0.borrow().ready(Interest::READABLE).now_or_never();
+        matches!(ready, Some(Ok(it)) if it.is_read_closed())
+    }
+}
+
+impl AsyncRead for &Incoming<'_> {
+    #[inline]
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<std::io::Result<()>> {
+        Pin::new(&mut *self.0.borrow_mut()).poll_read(context, buffer)
+    }
+}

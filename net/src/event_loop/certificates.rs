@@ -1,0 +1,54 @@
+//! Ends the connections of revoked and expired certificates, together with their waiting requests.
+//!
+//! They end without a refusal. The other end may have a new certificate by now, and its next handshake tells.
+
+use bytes::{Bytes, BytesMut};
+use ringwood_core::catalog::access::DENIED_PREFIX;
+use ringwood_core::frame::greeting::Refused;
+use ringwood_core::frame::header::ClusterTag;
+use ringwood_core::frame::v2::DENIED;
+use ringwood_core::frame::writer::FrameWriter;
+use ringwood_core::id::Nanos;
+
+use super::EventLoop;
+use crate::clock;
+
+/// The answer to a hello from a revoked certificate.
+pub(super) fn denial(tag: ClusterTag, cause: &str) -> Bytes {
+    let (detail, reason) = (format!("{DENIED_PREFIX}{cause}").into(), DENIED.into());
+    let mut frame = BytesMut::new();
+    FrameWriter::new(tag).write(&Refused { detail, reason }, &mut frame);
+    frame.freeze()
+}
+
+impl EventLoop {
+    /// Runs before frames are delivered, and before a turn sends anything.
+    #[inline]
+    pub(super) fn end_revoked(&mut self, now: Nanos) {
+        let generation = self.security.revocation_generation();
+        if std::mem::replace(&mut self.connections.checked_generation, generation) == generation {
+            return;
+        }
+        let policy = self.security.policy();
+        for id in self.connections.certified(|it| policy.is_revoked(it.id)) {
+            self.end_connection(now, id);
+        }
+        for id in self.peers.ids() {
+            let link = self.peers.link(id);
+            let server = link
+                .socket()
+                .and(link.tls.as_ref())
+                .and_then(|it| it.server);
+            if server.is_some_and(|it| policy.is_revoked(it)) {
+                self.drop_link(now, id, None);
+            }
+        }
+    }
+
+    pub(super) fn end_expired(&mut self, now: Nanos) {
+        let date = clock::date();
+        for id in self.connections.certified(|it| it.has_lapsed(date)) {
+            self.end_connection(now, id);
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Revoked certificates, and open connections of expired ones.
+
+use std::io::Read;
+use std::process::Stdio;
+
+use ringwood_testing::kafka::Raw as Stream;
+use ringwood_testing::{Fleet, Served, eventually, unused_address};
+
+use super::lifecycle::get;
+use super::logins::is_served;
+use super::{await_log, issue_node, log_of, secure_fleet, serve};
+
+fn copy(fleet: &Fleet, from: &str, to: &str) {
+    for kind in ["crt", "key"] {
+        let [from, to] = [from, to].map(|it| fleet.dir(&format!("certs/{it}.{kind}")));
+        std::fs::copy(from, to).unwrap();
+    }
+}
+
+#[test]
+fn a_revoked_or_expired_certificate_loses_every_port_and_its_successor_does_not() {
+    let (http, kafka) = (unused_address(), unused_address());
+    let mut fleet = secure_fleet(1, "--logs a", &format!("--http {http} --kafka {kafka}"));
+    fleet.feed("append a", "x\n");
+    fleet.run("user grant bob read --logs a");
+    let connect =
+        |name| [&http, &kafka].map(|it| Stream::connect_as(it, &fleet.dir("certs"), name));
+    let served = |[web, broker]: &mut [Stream; 2]| {
+        [get(web, "/").starts_with("HTTP/1.1 200"), is_served(broker)]
+    };
+    let open = |name, lifetime| {
+        fleet.run(&format!(
+            "cert issue --force --user bob --valid-for {lifetime}"
+        ));
+        copy(&fleet, "bob", name);
+        let mut tail = fleet.command(&format!("tail a --from 0 --tls-cert certs/{name}.crt"));
+        let mut tail = Served(tail.stdout(Stdio::piped()).spawn().unwrap());
+        let stdout = tail.0.stdout.as_mut().unwrap();
+        stdout.read_exact(&mut [0]).unwrap();
+        let mut streams = connect(name);
+        assert_eq!(served(&mut streams), [true; 2]);
+        (tail, streams)
+    };
+    let assert_ends = |(mut tail, mut streams): (Served, _)| {
+        eventually("the reader ends", || tail.0.try_wait().unwrap().is_some());
+        assert_eq!(tail.0.wait().unwrap().code(), Some(8));
+        assert_eq!(served(&mut streams), [false; 2]);
+    };
+    let (brief, leaked) = (open("brief", "5s"), open("leaked", "1d"));
+    assert_ends(brief);
+
+    fleet.fails(0, "cert issue --force --user bob", "ringwood cert revoke");
+    fleet.fails(5, "cert revoke certs/admin.crt --yes", "itself uses");
+    fleet.fails(2, "cert revoke certs/ca.crt --yes", "a CA's certificate");
+    let revoke = "cert revoke certs/leaked.crt --yes";
+    fleet.fails(
+        8,
+        &format!("{revoke} --tls-cert certs/bob.crt"),
+        "not an administrator",
+    );
+    fleet.run(revoke);
+    assert_ends(leaked);
+    assert_eq!(served(&mut connect("leaked")), [false; 2]);
+    assert_eq!(served(&mut connect("bob")), [true; 2]);
+    serve(&mut fleet, "n1", "--tls-cert certs/n1.crt");
+    fleet.fails(8, "read a --tls-cert certs/leaked.crt", "was revoked");
+}
+
+#[test]
+fn a_nodes_certificate_is_revoked_without_its_file_but_not_while_it_serves() {
+    let fleet = secure_fleet(3, "--logs a", "");
+    fleet.fails(5, "cert revoke certs/n2.crt --yes", "n2 is running with");
+    // The open connections of n2 have its old certificate, and those of n3 the one that it keeps.
+    issue_node(&fleet, "n2");
+    await_log(&fleet, "n2", "reloaded the TLS files");
+    let list = fleet.json("cert list");
+    let mut rows = list["certificates"].as_array().unwrap().iter();
+    let lost = rows.find(|it| it["file"].is_null()).unwrap()["id"]
+        .as_str()
+        .unwrap();
+    assert!(log_of(&fleet, "n1").contains(&format!("node n2 connects with certificate {lost}")));
+    assert!(
+        fleet
+            .change(&format!("cert revoke {lost}"))
+            .contains("of node n2")
+    );
+    fleet.await_health();
+
+    fleet.signal("n3", rustix::process::Signal::STOP);
+    eventually("it is revoked", || {
+        fleet.succeeds("cert revoke certs/n3.crt --yes")
+    });
+    fleet.signal("n3", rustix::process::Signal::CONT);
+    await_log(&fleet, "n1", "its certificate");
+    await_log(
+        &fleet,
+        "n3",
+        "refuses this node: not authorised: certificate",
+    );
+    issue_node(&fleet, "n3");
+    fleet.await_health();
+}
