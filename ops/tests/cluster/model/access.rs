@@ -9,6 +9,7 @@ use ringwood_core::catalog::access::acl::{Acl, Kind, Operation};
 use ringwood_core::catalog::access::{
     AccessChange, CertificateId, Direction, Entity, Selector, Verifier,
 };
+use ringwood_core::topology::Level;
 use ringwood_net::client::admin::Change;
 use ringwood_net::security::{Grant, Resource, Right};
 use ringwood_testing::{Fleet, eventually};
@@ -117,6 +118,14 @@ impl Access {
             .into_iter()
             .take(if is_upgraded { 5 } else { 1 })
         {
+            let has_level_4 = || {
+                runtime
+                    .block_on(client.level())
+                    .is_ok_and(|it| it >= Level::V4)
+            };
+            if what == "certificate" && !has_level_4() {
+                continue;
+            }
             let (mut state, began) = (self.0.last().unwrap().0.clone(), Instant::now());
             let item = (format!("u{}", rng.u8(..4)), what);
             let is_set = state.insert(item.clone())
