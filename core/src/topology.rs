@@ -402,6 +402,9 @@ pub struct ReplicaSummary {
     /// Given while it knows no leader. Release 0.1.3 omits it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub end: Option<ReplicaEnd>,
+    /// A transaction is open in it. Release 0.1.3 does not report that.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_open_transaction: bool,
 }
 
 /// Where a replica's log ends, committed or not. The greatest wins the election after an accepted loss.
@@ -410,6 +413,14 @@ pub struct ReplicaEnd {
     pub term: Term,
     pub index: Index,
     pub offset: u64,
+}
+
+/// The Kafka topic of which a log with this name is a partition, once the partitions before it exist.
+#[must_use]
+pub fn topic_of(log: &str) -> Option<&str> {
+    let (topic, index) = log.rsplit_once('-')?;
+    let is_canonical = index == "0" || !index.starts_with(['0', '+']);
+    (is_canonical && index.parse::<i32>().is_ok()).then_some(topic)
 }
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {

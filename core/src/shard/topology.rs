@@ -60,6 +60,7 @@ impl Shard {
                     index: group.tail().last_index(),
                     offset: group.tail().next_offset().0,
                 }),
+                has_open_transaction: !group.producers().state().transactions.open.is_empty(),
             })
             .collect()
     }

@@ -332,7 +332,12 @@ impl Control {
                 self.clean()
             );
         };
-        tokio::join!(self.admit_users(), self.publish(), use_log);
+        tokio::join!(
+            self.admit_users(),
+            self.publish(),
+            self.warn_of_settings(),
+            use_log
+        );
     }
 
     fn me(&self) -> NodeId {

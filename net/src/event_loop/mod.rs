@@ -2,6 +2,7 @@
 //! and submits all I/O in one system call. Protocol decisions belong to the shard.
 
 mod access;
+mod certificates;
 mod control;
 mod effects;
 mod expansions;

@@ -12,6 +12,7 @@ mod logins;
 mod namespaces;
 mod nodes;
 mod oauth;
+mod revocation;
 mod stale_nodes;
 
 use std::fs::{self, File};

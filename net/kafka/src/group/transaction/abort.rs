@@ -1,4 +1,4 @@
-//! Aborts transactions for an operator, and those that a recovery has left without an end.
+//! Aborts transactions for an operator, and those that are left without an end.
 //!
 //! WriteTxnMarkers names one partition, and goes to that partition's leader. If only that partition
 //! aborted, the producer could still commit the others. So the listener passes the request to the
@@ -15,8 +15,8 @@ use ringwood_core::topology::{Topology, era_of};
 use ringwood_net::client::OpenTransaction;
 use tokio::time::{sleep, timeout};
 
-use super::now;
 use crate::access::{Operation, User};
+use crate::group::store::LOG;
 use crate::group::table::Groups;
 use crate::names::partition_of;
 use crate::wire::transaction::{Marker, Producer};
@@ -100,7 +100,8 @@ impl Broker {
     }
 
     /// A recovery or an accepted loss can take a transaction's marker from a partition, or the transaction from
-    /// the coordinator. Its records may be incomplete too, so it is aborted there.
+    /// the coordinator. So can deleting or trimming the log of groups. The transaction's records may be incomplete
+    /// too, so it is aborted.
     async fn abort_orphans(&self) {
         let losses = |topology: &Topology| {
             let cuts = topology.logs.values().flat_map(|it| &it.restores);
@@ -111,12 +112,13 @@ impl Broker {
         };
         let mut updates = self.topology.clone();
         loop {
-            let topology = self.topology();
-            let known = losses(&topology);
+            let known = losses(&self.topology());
             let check = async {
-                if known != (0, 0) {
-                    self.abort_all_orphans(&topology).await;
+                // Without the log, there are no coordinated transactions. A deleted one returns with the next request.
+                while known == (0, 0) && self.client.log_id(LOG).is_none() {
+                    sleep(ORPHAN_PAUSE).await;
                 }
+                self.abort_all_orphans(&self.topology()).await;
                 std::future::pending().await
             };
             tokio::select! {
@@ -153,7 +155,7 @@ impl Broker {
             {
                 self.client.abort_transaction(log, open).await.ok()?;
                 self.log(format_args!(
-                    "{name}: aborted the transaction at offset {}, whose end was lost in a recovery",
+                    "{name}: aborted the transaction at offset {}, whose end was lost in a recovery, or with records of {LOG}",
                     open.first_offset
                 ));
             }
@@ -176,7 +178,7 @@ impl Broker {
         let (log, producer, first_offset): Abort = serde_json::from_str(request).ok()?;
         let find = |it: &Groups| it.transactions.find(log, producer);
         let subject = if let Some(id) = self.coordinator.peek(find).await.ok()? {
-            let fence = |it: &mut Groups| it.fence_producer(&id, producer, now());
+            let fence = |it: &mut Groups| it.fence_producer(&id, producer, self.coordinator.now());
             self.coordinator.transact(&id, fence).await.ok()?;
             format!("transactional id {id:?}")
         } else {
