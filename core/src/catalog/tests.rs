@@ -495,7 +495,7 @@ fn an_unreadable_entry_stops_the_follower_in_front_of_it() {
     for record in [
         "not an entry".to_owned(),
         entry(r#"{"compact":{}}"#),
-        entry(r#"{"edit":{"version":2,"summary":"","edit":{"set_level":{"level":4}}}}"#),
+        entry(r#"{"edit":{"version":2,"summary":"","edit":{"set_level":{"level":200}}}}"#),
     ] {
         let applied = cluster
             .follower

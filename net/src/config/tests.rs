@@ -106,11 +106,11 @@ fn init_refuses_what_the_command_line_refuses() {
 
 #[test]
 fn a_newer_format_is_not_reported_as_damage() {
-    let text = b"format = 6\nnew_key = 1".to_vec();
+    let text = b"format = 99\nnew_key = 1".to_vec();
     let error = Identity::check(Path::new("node.toml"), text).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "node.toml: format 6 was written by a newer release; upgrade this program"
+        "node.toml: format 99 was written by a newer release; upgrade this program"
     );
 }
 

@@ -116,7 +116,7 @@ impl Control {
             let freshness = self.setup.security.freshness();
             self.within(freshness.until(|it| !it.is_behind())).await?;
         }
-        let result = self.execute(&actor, sender, request, data).await;
+        let result = self.execute(&actor, caller, sender, request, data).await;
         if let Err(CallError::Refused(refusal)) = &result
             && refusal.check == Check::Denied
         {
@@ -130,11 +130,21 @@ impl Control {
     async fn execute(
         self: &Rc<Self>,
         actor: &Actor,
+        caller: Caller,
         sender: Principal,
         mut request: Request,
         data: Bytes,
     ) -> Result<Vec<u8>, CallError> {
         let policy = Arc::clone(self.catalog().policy());
+        let check_certificate = || match caller.certificate {
+            Some(id) if self.catalog().policy().is_revoked(id) => Err(Refusal::new(
+                Check::Denied,
+                format!("certificate {id} was revoked"),
+                "replace it",
+            )),
+            _ => Ok(()),
+        };
+        check_certificate()?;
         let principal = policy.authorise(sender.clone(), &request)?;
         // A request can wait, and this node may learn of a revocation meanwhile.
         let again = (sender != Principal::Anonymous).then(|| request.clone());
@@ -143,7 +153,7 @@ impl Control {
                 .catalog()
                 .policy()
                 .authorise(sender.clone(), it)
-                .map(drop),
+                .and_then(|_| check_certificate()),
             None => Ok(()),
         };
         let is_write = request.as_write().is_some();

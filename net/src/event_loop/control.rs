@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ringwood_core::archive::{Import, ImportError, Imported, Offer, Tier};
+use ringwood_core::catalog::access::CertificateId;
 use ringwood_core::catalog::access::Principal;
 use ringwood_core::catalog::unguarded::Origin;
 use ringwood_core::clocks::Clocks;
@@ -97,6 +98,7 @@ pub type Elections = BTreeMap<NodeId, Vec<Election>>;
 pub(crate) struct Caller {
     pub(crate) shard: ShardId,
     pub(crate) address: Option<IpAddr>,
+    pub(crate) certificate: Option<CertificateId>,
     connection: ConnectionId,
     greeted_at: Nanos,
     size: usize,
@@ -140,6 +142,7 @@ impl ControlLink {
         connection: ConnectionId,
         greeted_at: Nanos,
         address: Option<IpAddr>,
+        certificate: Option<CertificateId>,
         principal: Principal,
         call: Call,
     ) -> Result<(), &'static str> {
@@ -157,6 +160,7 @@ impl ControlLink {
             .send(ShardEvent::Call(
                 Caller {
                     shard,
+                    certificate,
                     connection,
                     address,
                     greeted_at,

@@ -157,6 +157,7 @@ impl Routes<'_> {
                         id,
                         connection.greeted_at,
                         connection.address,
+                        connection.certificate.map(|it| it.id),
                         principal.clone(),
                         call,
                     ) {

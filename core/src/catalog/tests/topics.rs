@@ -242,3 +242,23 @@ fn golden_entries_give_the_golden_topic() {
         include_str!("../../../tests/golden/catalog_topics.txt")
     );
 }
+
+#[test]
+fn golden_entries_of_level_4_give_the_documented_fields() {
+    let state = include_bytes!("../../../tests/golden/catalog_state.txt");
+    let mut catalog = Catalog::decode(state).unwrap();
+    for line in include_str!("../../../tests/golden/catalog_entries_4.txt").lines() {
+        let entry: Entry = serde_json::from_str(line).unwrap();
+        assert_eq!(String::from_utf8_lossy(&entry.encode()), line);
+        catalog.apply(entry).unwrap();
+    }
+    let state = serde_json::to_string(&catalog).unwrap();
+    for field in [
+        r#""identity":30"#,
+        r#""prefix":"t","is_topic":true,"is_exact":true"#,
+        r#""revoked_certificates":["000102030405060708090a0b0c0d0e0f"]"#,
+        r#""suspended_move_rate":{"limit":null}"#,
+    ] {
+        assert!(state.contains(field), "{field} in {state}");
+    }
+}

@@ -46,6 +46,7 @@ pub(super) struct Scrape {
     pub(super) compaction: Compaction,
     pub(super) last_backup: u64,
     pub(super) lacks_revocations: bool,
+    pub(super) revoked_count: usize,
     pub(super) kafka: Option<Arc<Counters>>,
     pub(super) certificates: Option<Expiries>,
 }
@@ -114,6 +115,7 @@ impl Scrape {
         let Some(Expiries { own, ca }) = self.certificates else {
             return Ok(());
         };
+        out.gauge("revoked_certificates", "Revoked certificates that this node knows of.", self.revoked_count as u64)?;
         let kinds = || [("node", own)].into_iter().chain(ca.map(|it| ("ca", it)));
         let times = kinds().map(|(kind, it)| (kind, it.at));
         out.gauges("certificate_expiry_time_seconds", "When the certificate expires, in Unix time.", "kind", times)?;
@@ -420,6 +422,7 @@ mod tests {
         };
         let mut scrape = Scrape {
             certificates: Some(Expiries::new((0, 1), [(0, 1)])),
+            revoked_count: 0,
             id: NodeId(1),
             name: "n1".into(),
             started_at: UNIX_EPOCH,

@@ -220,6 +220,7 @@ async fn metrics(
         last_backup: context.observer.last_backup(),
         kafka: context.kafka.clone(),
         lacks_revocations: context.security.lacks_revocations(),
+        revoked_count: context.security.policy().revoked_certificates().len(),
         certificates: context.security.expiries(),
     };
     Ok((
