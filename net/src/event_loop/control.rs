@@ -305,6 +305,7 @@ mod tests {
                         ConnectionId(id),
                         Nanos(0),
                         None,
+                        None,
                         Principal::Anonymous,
                         Call {
                             request,
@@ -324,7 +325,7 @@ mod tests {
         };
         let node = Principal::Node("n1".into());
         assert_eq!(
-            link.forward(ConnectionId(4), Nanos(0), None, node, call),
+            link.forward(ConnectionId(4), Nanos(0), None, None, node, call),
             Ok(())
         );
         while let Ok(ShardEvent::Call(caller, ..)) = events.try_recv() {
