@@ -165,7 +165,9 @@ impl Observer {
     pub async fn elections(&self, nodes: Vec<NodeId>) -> Elections {
         let (reply, replied) = oneshot::channel();
         let request = ShardEvent::AskElections(nodes, reply);
-        let _ = self.shards.0.upgrade().map(|it| it.events.send(request));
+        if let Some(shards) = self.shards.0.upgrade() {
+            let _ = shards.events.send(request);
+        }
         replied.await.unwrap_or_default()
     }
 }

@@ -255,7 +255,7 @@ fn golden_entries_of_level_4_give_the_documented_fields() {
     let state = serde_json::to_string(&catalog).unwrap();
     for field in [
         r#""identity":30"#,
-        r#""prefix":"t","is_topic":true,"is_exact":true"#,
+        r#""right":"describe","is_topic":true,"is_exact":true"#,
         r#""revoked_certificates":["000102030405060708090a0b0c0d0e0f"]"#,
         r#""suspended_move_rate":{"limit":null}"#,
     ] {

@@ -58,7 +58,9 @@ fn roll(
     let assert_upgrade_waits = || {
         if level < Level::LATEST {
             let refused = feed(&mut nodes.client(current(), "cluster upgrade"), b"");
-            assert_eq!(refused.status.code(), Some(5), "{refused:?}");
+            // A node of the old release finds nothing to change, and the command warns of that.
+            let warns = stderr(&refused).contains("level stays below");
+            assert!(refused.status.code() == Some(5) || warns, "{refused:?}");
         }
     };
     std::thread::scope(|scope| {
