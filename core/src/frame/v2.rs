@@ -136,6 +136,13 @@ pub struct GroupTerm {
     pub group: u32,
 }
 
+/// Asks a leader to slow its producers, because the sender's segment writes are behind. Wire version 5 added it.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IntakeLimit {
+    /// What the sender takes from each leader; 0 lifts the limit.
+    pub bytes_per_second: u64,
+}
+
 /// The longest [`Probe::troubled`].
 pub(crate) const TROUBLED_COUNT_MAX: usize = 64;
 
@@ -202,6 +209,7 @@ messages! {
     Probe = 75, Gate::Lane(Lane::Data | Lane::Bulk), size_of::<ArchivedProbe>() + 8 * TROUBLED_COUNT_MAX;
     Terms = 76, Gate::Lane(Lane::Control), size_of::<ArchivedTerms>() + size_of::<ArchivedGroupTerm>() * GROUP_COUNT_MAX;
     ClockReport = 77, Gate::Lane(Lane::Control), size_of::<clock::ArchivedClockReport>() + size_of::<clock::ArchivedAged>() * AGED_COUNT_MAX;
+    IntakeLimit = 78, Gate::Lane(Lane::Control), size_of::<ArchivedIntakeLimit>();
 }
 
 impl Message {
@@ -296,6 +304,12 @@ mod tests {
             (
                 Message::Terms(Terms { terms }),
                 "0100000000000000 02000000 00000000 f0ffffff 01000000 0000000000000000",
+            ),
+            (
+                Message::IntakeLimit(IntakeLimit {
+                    bytes_per_second: 7,
+                }),
+                "0700000000000000 0000000000000000",
             ),
             (
                 Message::ClockReport(ClockReport {

@@ -428,6 +428,7 @@ fn need_of_v2(message: &v2::Message) -> Need<'static> {
         | Message::Settings(_)
         | Message::KeepLeader(_)
         | Message::ClockReport(_)
+        | Message::IntakeLimit(_)
         | Message::Accept(_)
         | Message::Members(_)
         | Message::Addresses(_)

@@ -124,6 +124,12 @@ impl Shard {
                     }
                 }
             }
+            v2::Message::IntakeLimit(limit) => {
+                if let Some(from) = self.peer(connection) {
+                    let limit = Some(limit.bytes_per_second).filter(|it| *it > 0);
+                    self.replicas.intake.set_limit(self.cx.now, from, limit);
+                }
+            }
             v2::Message::KeepLeader(keep) if self.peer(connection).is_some() => {
                 let group = GroupId(keep.group);
                 if self.replicas.groups.find(group).is_some() {

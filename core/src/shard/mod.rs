@@ -19,6 +19,12 @@
 //! reaches the others by queueing an event, which the shard routes before the next input and between
 //! the phases of a turn.
 
+macro_rules! knob {
+    ($n:literal, $d:expr) => {{
+        static V: std::sync::OnceLock<u64> = std::sync::OnceLock::new();
+        *V.get_or_init(|| std::env::var(concat!("K_", $n)).map_or($d, |it| it.parse().expect("n")))
+    }};
+}
 #[macro_use]
 mod common;
 
@@ -101,6 +107,8 @@ pub struct Shard {
     shutdown: Shutdown,
     /// The quiescence version with which the sleeping groups were last checked.
     checked_version: u64,
+    /// When the open write batch is sealed at the latest, if it has outlasted a turn.
+    gathers_until: Option<Nanos>,
     reports: Vec<Report>,
     lifecycle: lifecycle::Lifecycle,
 }
@@ -244,6 +252,21 @@ impl Shard {
     #[must_use]
     pub fn slot_to_fill(&self) -> Option<u32> {
         storage::slot_after_copied_file(&self.replicas)
+    }
+
+    /// How many of the `left` zeros for that file the caller writes now; `None` if it must wait.
+    #[doc(hidden)]
+    pub fn pace_fill(&mut self, left: u64) -> Option<u64> {
+        let (pace, shape) = (&mut self.cx.pace, &self.cx.shape);
+        let rate = pace.write_rate(0, shape.ring.file_size);
+        let size = common::Pace::write_size(rate).min(shape.segment_write_size as u64 / 2);
+        let size = size
+            .next_multiple_of(crate::limits::SECTOR_SIZE as u64)
+            .min(left);
+        (pace.write_due() <= self.cx.now).then(|| {
+            pace.on_write(size, rate.saturating_mul(2));
+            size
+        })
     }
 
     /// Balances leaders at once, including logs that were transferred explicitly.

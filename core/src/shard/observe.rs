@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use super::common::{Counters, Election, ElectionCause, Histogram, ReadCacheUsage};
+pub use super::common::{
+    Backpressure, Cause, Counters, Election, ElectionCause, Histogram, ReadCacheUsage,
+};
 use super::input::Shortage;
 use super::status::replica_state;
 use super::{Effects, Shard};
@@ -44,6 +46,10 @@ pub struct Observation {
     pub catalog_has_leader: Option<bool>,
     /// Bytes that the journal can still take.
     pub journal_free_bytes: u64,
+    /// Committed bytes that are not in segments yet.
+    pub unsegmented_bytes: u64,
+    /// How producers were slowed.
+    pub backpressure: Backpressure,
     /// Segments cannot grow for lack of space.
     pub is_disk_full: bool,
     /// Scrub passes completed.
@@ -142,6 +148,8 @@ impl Shard {
             catalog_has_leader: (groups.find(CATALOG))
                 .map(|it| groups[it].raft().leader().is_some()),
             journal_free_bytes: self.replicas.journal.pressure().size_free,
+            unsegmented_bytes: self.replicas.sizes.unsegmented,
+            backpressure: self.cx.backpressure,
             is_disk_full: self.storage.shortage() == Some(Shortage::Space),
             scrub_passes: repair.scrub_passes,
             corruptions_found: repair.damage_found,

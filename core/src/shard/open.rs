@@ -222,6 +222,7 @@ impl Shard {
             replication: ReplicationState::new(now, balancer),
             shutdown: Shutdown::Running,
             checked_version: 0,
+            gathers_until: None,
         };
         shard.peers().update_links();
         for group in held {

@@ -159,12 +159,16 @@ impl Shape {
         self.ring.file_size * u64::from(self.ring.file_count) / CARRY_DECIDED_PART
     }
 
+    /// The journal bytes that the write cache always holds. One arena is being filled, and each may end with
+    /// the unused room for a flush.
+    pub(super) fn cached_size(&self) -> u64 {
+        ((self.arena_count - 1).max(1) * (self.arena_size - self.ring.run_size)) as u64
+    }
+
     /// When many bytes wait, logs are written to segments once their blocks are this many journal
-    /// bytes old. The other half of the cache leaves time to write them all: a block that has left
-    /// the cache costs a disk read of its own.
+    /// bytes old. The rest of the cache leaves time to write them all.
     pub(super) fn small_log_lag(&self) -> u64 {
-        let cache_size = (self.arena_count * self.arena_size) as u64;
-        (self.ring.file_size / 4 * 3).min(cache_size / 2)
+        (self.ring.file_size / 64 * knob!("LAG", 48)).min(self.cached_size() / 8 * knob!("LAGP", 5))
     }
 
     /// One segment write with head and padding. A half-full batch may still take the largest block.
@@ -177,7 +181,7 @@ impl Shape {
 
     /// The number of segment write buffers.
     pub(super) fn segment_memory_count(&self) -> usize {
-        (self.arena_count / 3).max(2)
+        (self.arena_count * knob!("BUF", 2) as usize / 4).max(2)
     }
 
     /// How far a sequential reader's blocks are read ahead: about two fetch replies.

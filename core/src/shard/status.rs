@@ -81,7 +81,9 @@ impl Shard {
                 .map(|slot| group_status(&groups[*slot]))
                 .collect(),
             progress: slots.iter().flat_map(|slot| self.progress(*slot)).collect(),
-            stages: self.cx.stages.summary(),
+            stages: (self.cx.stages.summary().into_iter())
+                .chain(self.cx.backpressure.summary(self.cx.now))
+                .collect(),
             timeout_reason: self.peers.liveness.reason().code(),
             ..self.repair.counters()
         }

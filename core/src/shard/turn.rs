@@ -11,15 +11,21 @@ use crate::log::journal::WriteId;
 /// The turn interval until the first flush after startup is durable.
 const OPENING_INTERVAL: Nanos = Nanos::from_millis(50);
 
+/// While the journal grows by this many bytes per second, a write batch below this size waits for the write in
+/// flight. The wait is short, because followers must get their blocks even if this disk stalls.
+const GATHER_RATE_MIN: u64 = 12 << 20;
+const GATHER_SIZE: usize = 32 << 10;
+const GATHER_TIME_MAX: Nanos = Nanos::from_millis(2);
+
 impl Shard {
     pub(super) fn on_stored(&mut self, write: WriteId) {
         let now = self.cx.now;
         let late = self.cx.lateness();
         let span = self.replication.writes().stored(now, late, write);
-        self.transfer.on_journal_write(now, span);
         let before = self.replicas.journal.durable();
         let durable = self.replicas.journal.stored(write);
         assert!(durable >= before, "the durable prefix never shrinks");
+        self.cx.pace.on_journal_write(now, span, before..durable);
         if durable == before {
             return;
         }
@@ -46,6 +52,9 @@ impl Shard {
             return;
         }
         self.peers.liveness.on_stall(now, self.cx.lateness());
+        self.cx
+            .pace
+            .advance(now, self.replicas.journal.is_writing());
         self.replication().answer_vote_requests();
         self.route_events();
         self.peers().retune();
@@ -59,6 +68,7 @@ impl Shard {
         self.seal_and_send();
         self.reader().end_turn();
         self.route_events();
+        self.requests().release_acks();
         self.requests.end_turn();
         self.cx.stages.on_turn_end(now);
         self.cx.deadline = self.next_deadline();
@@ -119,6 +129,7 @@ impl Shard {
         self.replication().advance_stall();
         self.replication().advance_links();
         self.replication().advance_fullness();
+        self.replication().report_intake();
         if self.shutdown == Shutdown::Running {
             self.replication().balance_leaders();
         }
@@ -146,8 +157,25 @@ impl Shard {
         }
     }
 
+    /// Whether the open write batch waits for the write in flight. Each batch is padded to a sector, so a fast
+    /// stream of small ones would keep its file from being linked. Readers cannot see an open batch.
+    fn keeps_gathering(&mut self) -> bool {
+        let (now, journal) = (self.cx.now, &self.replicas.journal);
+        let gathers = self.cx.pace.journal_rate() >= knob!("GRATE", GATHER_RATE_MIN)
+            && journal.is_writing()
+            && (1..knob!("GSIZE", GATHER_SIZE as u64) as usize).contains(&journal.open_size())
+            && !self.reader.is_reading()
+            && self.transfer.deadline().is_none();
+        let until = self.gathers_until.unwrap_or(now.after(GATHER_TIME_MAX));
+        self.gathers_until = Some(until).filter(|it| gathers && now < *it);
+        self.gathers_until.is_some()
+    }
+
     fn seal_and_send(&mut self) {
         borrow!(self, Storage).reclaim_journal(&self.repair);
+        if self.keeps_gathering() {
+            return self.store_sealed();
+        }
         self.replicas.journal.seal();
         self.repair().advance_scrub();
         self.replication().report_takeovers();
@@ -190,6 +218,8 @@ impl Shard {
         let others = earliest([
             self.reader().deadline(),
             self.storage.deadline(),
+            self.requests.deadline(),
+            self.gathers_until,
             self.transfer.deadline(),
             self.repair.deadline(),
             self.replication.deadline(),

@@ -174,8 +174,9 @@ impl Cluster {
                 self.step(node, Input::PeerConnected(id(peer)));
             }
         }
-        for _ in 0..self.below(4) {
-            self.nodes[node].complete(0);
+        match self.nodes[node].speed {
+            Some(speed) => speed.run_turn(&mut self.nodes[node]),
+            None => (0..self.below(4)).for_each(|_| self.nodes[node].complete(0)),
         }
         self.nodes[node].deliver();
         self.push_topology(node);

@@ -19,7 +19,7 @@ use ringwood_core::topology::{Level, Topology};
 
 use super::client::{CLIENT, Client};
 use super::wire::{assemble, encode};
-use super::{Disk, File};
+use super::{Disk, DiskSpeed, File};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x0F0E_0D0C_0B0A_0908_0706_0504_0302_0100);
 const INCARNATION: Incarnation = Incarnation(7);
@@ -54,6 +54,8 @@ pub(crate) struct Node {
     /// The seconds by which its wall clock is ahead in a cluster. With `None` it has no wall clock.
     pub(crate) clock_error: Option<i64>,
     pub(crate) disk: Disk,
+    /// In a cluster, it decides when delayed operations complete.
+    pub(crate) speed: Option<DiskSpeed>,
     is_delayed: Box<dyn FnMut(&Effect) -> bool>,
     /// Delayed disk operations, oldest first. A crash loses them.
     pub(crate) pending: VecDeque<Effect>,
@@ -114,6 +116,7 @@ impl Node {
             now: Nanos(0),
             clock_error: None,
             disk,
+            speed: None,
             is_delayed: Box::new(|_| false),
             pending: VecDeque::new(),
             hold_read_after: None,

@@ -368,6 +368,18 @@ impl Listener {
     }
 }
 
+/// The least and the most memory of a listener with these settings for groups and transactional ids.
+#[doc(hidden)]
+#[must_use]
+pub fn memory_bounds(groups: Option<usize>, transactions: Option<usize>) -> (usize, usize) {
+    let states = [groups, transactions].map(|it| it.unwrap_or(group::GROUP_STATE_MAX));
+    let most = states.into_iter().fold(
+        memory::POOLS_SIZE + memory::READS_SIZE,
+        usize::saturating_add,
+    );
+    (most - memory::POOLS_SIZE / 2, most)
+}
+
 impl ListenerBuilder {
     /// Binds a further port.
     #[doc(hidden)]
@@ -451,13 +463,6 @@ impl ListenerBuilder {
         self
     }
 
-    /// The most memory that the listener needs.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn memory_size(&self) -> usize {
-        memory::BUDGET_SIZE + self.settings.group_memory + self.settings.transaction_memory
-    }
-
     /// Starts serving, with one thread for each of the node's shards. Fails if clients could not connect to the advertised address.
     pub fn start(self, node: &Node) -> io::Result<Listener> {
         let Self { ports, settings } = self;
@@ -477,7 +482,12 @@ impl ListenerBuilder {
             .prefer_node(node.id())
             .queue_bytes(QUEUE_SIZE)
             .append_timeout(APPEND_TIMEOUT);
-        let memory = memory::Budget::default();
+        let (_, most) = memory_bounds(
+            Some(settings.group_memory),
+            Some(settings.transaction_memory),
+        );
+        let memory =
+            memory::Budget::new(most.saturating_sub(node.listener_memory().unwrap_or(most)));
         let counters = Counters {
             memory: memory.gauges(),
             connections: (ports.iter().map(|it| (it.name.clone(), 0.into()))).collect(),

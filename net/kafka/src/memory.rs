@@ -34,17 +34,20 @@ pub(crate) struct Budget {
     pub(crate) large_checks: Semaphore,
 }
 
-/// The sum of the shares below.
-pub(crate) const BUDGET_SIZE: usize = 288 * MIB;
+/// The full size of the pools below, which can be halved, and the size of the reads.
+pub(crate) const POOLS_SIZE: usize = 256 * MIB;
+pub(crate) const READS_SIZE: usize = 32 * MIB;
 
-impl Default for Budget {
-    fn default() -> Self {
+impl Budget {
+    /// A budget that is `cut` bytes below the full one.
+    pub(crate) fn new(cut: usize) -> Self {
+        let unit = (POOLS_SIZE - cut.min(POOLS_SIZE / 2)) / (POOLS_SIZE / MIB);
         Self {
-            requests: Pool::new(64 * MIB, 32 * MIB),
-            producers: Pool::new(16 * MIB, 8 * MIB),
-            appends: Pool::new(64 * MIB, 8 * MIB),
-            replies: Pool::new(48 * MIB, 24 * MIB),
-            records: Pool::new(64 * MIB, 32 * MIB),
+            requests: Pool::new(64 * unit, 32 * unit),
+            producers: Pool::new(16 * unit, 8 * unit),
+            appends: Pool::new(64 * unit, 8 * unit),
+            replies: Pool::new(48 * unit, 24 * unit),
+            records: Pool::new(64 * unit, 32 * unit),
             reads: Semaphore::new(28),
             searches: Semaphore::new(4),
             large_checks: Semaphore::new(LARGE_CHECK_COUNT as usize),

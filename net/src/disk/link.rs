@@ -14,8 +14,8 @@ use rustix::io::Errno;
 use super::segments::relative_path;
 use super::split_read::read_around_errors;
 use super::{
-    Directory, DiskError, FILL_SIZE, journal_name, log_name, make_blocking, read_plain,
-    sync_directory, sync_file, write_all,
+    Directory, DiskError, journal_name, log_name, make_blocking, read_plain, sync_directory,
+    sync_file, write_all,
 };
 use crate::ring::{AlignedBuffer, File, IoError};
 
@@ -113,15 +113,15 @@ impl Directory {
 
     /// Writes zeros to a slot's replacement at `position`, and returns where to continue. A durable write
     /// to blocks that were only allocated must also commit the file's metadata.
-    pub(super) fn fill_spare(&self, slot: u32, position: u64) -> Result<u64, DiskError> {
+    pub(super) fn fill_spare(&self, slot: u32, position: u64, size: u64) -> Result<u64, DiskError> {
         let name = spare_name(slot);
         let path = self.path.join(&name);
         let file = self.open_file(&name, OFlags::RDWR)?;
-        let zeros = AlignedBuffer::zeroed(FILL_SIZE);
+        let zeros = AlignedBuffer::zeroed(size as usize);
         write_all(&file, zeros.as_slice(), position, &path)?;
         // The journal's next sync would otherwise wait for these bytes.
         sync_file(&file, &path)?;
-        Ok(position + FILL_SIZE as u64)
+        Ok(position + size)
     }
 
     /// Durably puts a new file in a slot whose contents the journal no longer needs.

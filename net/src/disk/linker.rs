@@ -35,6 +35,7 @@ enum Request {
     Fill {
         slot: u32,
         position: u64,
+        size: u64,
     },
 }
 
@@ -75,9 +76,11 @@ impl Linker {
                 request,
             },
             Request::Replace(slot) => Done::Replaced(slot, directory.replace_journal(slot)),
-            Request::Fill { slot, position } => {
-                Done::Filled(slot, directory.fill_spare(slot, position))
-            }
+            Request::Fill {
+                slot,
+                position,
+                size,
+            } => Done::Filled(slot, directory.fill_spare(slot, position, size)),
         };
         Ok(Self {
             // The links, a replacement and a step of filling.
@@ -96,11 +99,19 @@ impl Linker {
 
     /// Continues to fill a slot's replacement with zeros, if it has one. The same thread puts it in the
     /// slot, under another name, so a file that the journal uses is never filled.
-    pub(crate) fn fill(&mut self, slot: u32) {
+    pub(crate) fn fill(&mut self, slot: u32, pace: impl FnOnce(u64) -> Option<u64>) {
         let position = self.filled_sizes[slot as usize];
-        if self.is_linked[slot as usize] && position < JOURNAL_FILE_SIZE && !self.is_filling {
+        if self.is_linked[slot as usize]
+            && position < JOURNAL_FILE_SIZE
+            && !self.is_filling
+            && let Some(size) = pace(JOURNAL_FILE_SIZE - position)
+        {
             self.is_filling = true;
-            self.worker.submit(Request::Fill { slot, position });
+            self.worker.submit(Request::Fill {
+                slot,
+                position,
+                size,
+            });
         }
     }
 

@@ -2,6 +2,7 @@
 //! and submits all I/O in one system call. Protocol decisions belong to the shard.
 
 mod access;
+mod buffers;
 mod certificates;
 mod control;
 mod effects;
@@ -25,6 +26,7 @@ use ringwood_core::log::journal::WriteId;
 use ringwood_core::router::Router;
 use ringwood_core::shard::{Effects, Input, LoadId, SegmentWriteId, Shard, Shortage};
 
+pub(crate) use self::buffers::Buffers;
 pub(crate) use self::control::{Caller, Command, ControlLink, ShardEvent};
 pub use self::control::{Elections, ShardObservation};
 use self::mesh::Mesh;
@@ -154,6 +156,7 @@ pub(crate) struct EventLoop {
     pub(crate) connections: Connections,
     pub(crate) peers: Peers,
     pub(crate) files: Files,
+    buffers: Buffers,
     /// Writes of journal and segments that have not completed.
     pub(crate) writes_in_flight: usize,
     /// In-flight segment writes, with their group and segment number.
@@ -199,6 +202,7 @@ impl EventLoop {
         shard: Shard,
         network: Network,
         files: Files,
+        buffers: Buffers,
         notices: Notices,
     ) -> Self {
         Self {
@@ -208,6 +212,7 @@ impl EventLoop {
             connections: network.connections,
             peers: network.peers,
             files,
+            buffers,
             writes_in_flight: 0,
             segment_writes: Vec::new(),
             reads: Reads::default(),

@@ -104,10 +104,7 @@ impl EventLoop {
                     error,
                 })?;
         }
-        if let Some(why) = self.ring.register(self.shard.memory()) {
-            let text = format!("io_uring: RegisteredBuffers is not used for all writes: {why}");
-            self.notices.report(text);
-        }
+        self.register_buffers();
         let Store { write, slot, .. } = store;
         let (file, mode) = (self.files.journal(slot), self.files.write_mode());
         let token = Job::Write(Write::Journal { write, slot }).token();
@@ -141,7 +138,9 @@ impl EventLoop {
             self.shard.step(now, input, &mut self.effects);
         }
         if let Some(slot) = self.shard.slot_to_fill() {
-            self.files.linker.fill(slot);
+            self.files
+                .linker
+                .fill(slot, |left| self.shard.pace_fill(left));
         }
         let mut released = self.files.linker.release(now).into_iter();
         released.try_for_each(|store| self.store(store))

@@ -3,46 +3,101 @@
 use std::fmt;
 use std::path::Path;
 
+use ringwood_core::limits::{ARENA_COUNT_MAX, ARENA_SIZE};
+use ringwood_core::shard::Shape;
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{Resource, getrlimit};
 
 use super::NodeBuilder;
+use crate::transport::conn::{CLIENT_MEMORY_DEFAULT, CLIENT_MEMORY_MIN};
 
-/// What a shard may need beside the read cache: its write cache and buffers, catch-up and disk reads.
-const SHARD_MEMORY: usize = 512 << 20;
+const MIB: usize = 1 << 20;
 
-/// What the cleaner may need.
-const CLEANER_MEMORY: usize = 128 << 20;
+/// The program itself, the cleaner and tiered storage.
+const NODE_SIZE: usize = (56 + 128 + 200) * MIB;
+/// What a shard needs beside its caches: receive buffers, a journal file that is read back, catch-up and disk reads.
+const SHARD_SIZE: usize = 152 * MIB;
+/// An arena of the write cache, with its share of the segment buffers.
+const ARENA_COST: usize = ARENA_SIZE + MIB;
+/// With this many arenas, the journal is nearly full before a waiting block leaves the cache.
+const ARENA_COUNT_FULL: usize = 2 * ARENA_COUNT_MAX;
+/// Small, because the memory belongs to the program that embeds the node.
+const READ_CACHE_DEFAULT: usize = 64 * MIB;
 
-/// How the size of the read cache is chosen.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum ReadCache {
-    Fixed(usize),
-    /// From the available memory, of which the rest of the process needs this much.
-    ByMemory {
-        reserved: usize,
-    },
+/// What was asked for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Settings {
+    total: Option<usize>,
+    /// Stands in for `total`, but is never too small.
+    available: Option<usize>,
+    read_cache: Option<usize>,
+    clients: Option<usize>,
+    /// The least and the most that the Kafka listener takes.
+    listener: (usize, usize),
 }
 
-impl ReadCache {
-    /// Small, because the memory belongs to the program that embeds the node.
-    pub(super) const DEFAULT: Self = Self::Fixed(64 << 20);
+/// What each use gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Shares {
+    /// Of each shard.
+    pub(super) arena_count: usize,
+    pub(super) read_cache: usize,
+    pub(super) clients: usize,
+    /// `None` leaves the listener its default.
+    pub(super) listener: Option<usize>,
+}
 
-    pub(super) fn size(self, shard_count: usize, client_memory: usize) -> usize {
-        let read = |path: &Path| std::fs::read_to_string(path).ok();
-        self.size_within(available_memory(read), shard_count, client_memory)
-    }
-
-    fn size_within(self, memory: Option<usize>, shard_count: usize, client_memory: usize) -> usize {
-        match (self, memory) {
-            (Self::Fixed(size), _) => size,
-            (Self::ByMemory { .. }, None) => 0,
-            (Self::ByMemory { reserved }, Some(memory)) => {
-                let needed = shard_count * SHARD_MEMORY + CLEANER_MEMORY + reserved;
-                let spare = memory.saturating_sub(needed).saturating_sub(client_memory);
-                spare.min(memory / 4)
-            }
+impl Settings {
+    /// The write cache, the clients and the listener grow in step from their least to their full size. The read
+    /// cache gets half of the rest. The other half is left for the logs' indexes and the kernel.
+    pub(super) fn divide(&self, shard_count: usize) -> Result<Shares, String> {
+        if let Some(size) = self.clients.filter(|it| *it < CLIENT_MEMORY_MIN) {
+            let least = CLIENT_MEMORY_MIN / MIB;
+            return Err(format!(
+                "client memory of {size} bytes is too small; give at least {least}MiB"
+            ));
         }
+        let Some(total) = self.total.or(self.available) else {
+            return Ok(Shares {
+                arena_count: ARENA_COUNT_MAX,
+                read_cache: self.read_cache.unwrap_or(READ_CACHE_DEFAULT),
+                clients: self.clients.unwrap_or(CLIENT_MEMORY_DEFAULT),
+                listener: None,
+            });
+        };
+        let read_min =
+            (shard_count * Shape::STANDARD.read_cache_size_min()).max(self.read_cache.unwrap_or(0));
+        let arena_cost = shard_count * ARENA_COST;
+        let parts = [
+            (ARENA_COUNT_MAX * arena_cost, ARENA_COUNT_FULL * arena_cost),
+            (self.clients).map_or((CLIENT_MEMORY_MIN, CLIENT_MEMORY_DEFAULT), |it| (it, it)),
+            self.listener,
+        ];
+        let fixed = read_min.saturating_add(NODE_SIZE + shard_count * SHARD_SIZE);
+        let least = parts.iter().fold(fixed, |sum, it| sum.saturating_add(it.0));
+        if self.total.is_some() && total < least {
+            return Err(format!(
+                "memory of {}MiB is too small for this node's settings and shard count of {shard_count}; give at least {}MiB",
+                total / MIB,
+                least.div_ceil(MIB)
+            ));
+        }
+        let (spare, wanted) = (
+            total.saturating_sub(least),
+            parts.iter().map(|it| it.1 - it.0).sum::<usize>(),
+        );
+        let granted = spare.min(wanted);
+        let [arenas, clients, listener] =
+            parts.map(|(min, max)| min + (max - min) * (granted / MIB) / (wanted / MIB));
+        let read_cache = read_min + (spare - granted) / 2;
+        // The machine may have other work.
+        let read_max = self.total.unwrap_or(total / 4);
+        Ok(Shares {
+            arena_count: arenas / arena_cost,
+            read_cache: self.read_cache.unwrap_or(read_cache.min(read_max)),
+            clients,
+            listener: Some(listener).filter(|it| *it > 0),
+        })
     }
 }
 
@@ -80,7 +135,7 @@ impl NodeBuilder {
     /// default is 256 MiB, the minimum 16 MiB.
     #[must_use]
     pub fn client_memory(mut self, bytes: usize) -> Self {
-        self.client_memory = bytes;
+        self.memory.clients = Some(bytes);
         self
     }
 
@@ -88,17 +143,35 @@ impl NodeBuilder {
     /// 64 MiB. The shards get equal parts, and each at least 16 MiB, which reading ahead needs.
     #[must_use]
     pub fn read_cache(mut self, bytes: usize) -> Self {
-        self.read_cache = ReadCache::Fixed(bytes);
+        self.memory.read_cache = Some(bytes);
         self
     }
 
-    /// Gives the read cache a quarter of the cgroup's or machine's memory, or less if the node's other needs
-    /// and `reserved` bytes would not fit.
+    /// Sizes the write cache, the read cache and the clients' buffers so that the node stays within `bytes`.
+    /// [`read_cache`](Self::read_cache) and [`client_memory`](Self::client_memory) override their parts. If it is too
+    /// small, the start fails and names the minimum. A Kafka listener's memory is additional.
+    #[must_use]
+    pub fn memory(mut self, bytes: usize) -> Self {
+        self.memory.total = Some(bytes);
+        self
+    }
+
+    /// Makes the cgroup's or machine's memory the default, and counts a listener with these bounds.
     #[doc(hidden)]
     #[must_use]
-    pub fn read_cache_by_memory(mut self, reserved: usize) -> Self {
-        self.read_cache = ReadCache::ByMemory { reserved };
+    pub fn own_process(mut self, listener: (usize, usize)) -> Self {
+        self.memory.available = available_memory(|path| std::fs::read_to_string(path).ok());
+        self.memory.listener = listener;
         self
+    }
+}
+
+impl super::Node {
+    /// The part of the node's memory that is meant for its Kafka listener, if that was counted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn listener_memory(&self) -> Option<usize> {
+        self.listener_memory
     }
 }
 
@@ -207,15 +280,33 @@ mod tests {
     }
 
     #[test]
-    fn the_read_cache_gets_a_quarter_unless_the_node_needs_that() {
-        let size = |memory: usize, shard_count| {
-            let cache = ReadCache::ByMemory {
-                reserved: 384 << 20,
+    fn the_parts_grow_with_the_total_and_flags_override_them() {
+        let divide = |total: Option<usize>, available: usize, read_cache: Option<usize>| {
+            let settings = Settings {
+                total: total.map(|it| it * MIB),
+                available: Some(available * MIB),
+                read_cache: read_cache.map(|it| it * MIB),
+                clients: None,
+                listener: (352 * MIB, 480 * MIB),
             };
-            cache.size_within(Some(memory << 20), shard_count, 256 << 20) >> 20
+            let it = settings.divide(1)?;
+            Ok::<_, String>([
+                it.arena_count,
+                it.clients / MIB,
+                it.listener.unwrap() / MIB,
+                it.read_cache / MIB,
+            ])
         };
-        let sizes = [size(16_384, 4), size(2048, 1), size(2048, 2), size(512, 1)];
-        assert_eq!(sizes, [4096, 512, 256, 0]);
+        assert_eq!(divide(None, 16_384, None), Ok([16, 256, 480, 4096]));
+        assert_eq!(divide(None, 512, None), Ok([8, 16, 352, 16]));
+        assert_eq!(divide(Some(1212), 512, None), Ok([12, 136, 416, 16]));
+        assert_eq!(divide(Some(2432), 512, None), Ok([16, 256, 480, 516]));
+        assert_eq!(divide(Some(1212), 512, Some(236)), Ok([8, 16, 352, 236]));
+        assert!(
+            divide(Some(991), 512, None)
+                .unwrap_err()
+                .ends_with("at least 992MiB")
+        );
     }
 
     #[test]

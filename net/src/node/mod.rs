@@ -34,7 +34,7 @@ use rustix::process::Resource;
 
 use self::check::Checked;
 use self::entrances::Entrances;
-use self::memory::{MemoryLock, ReadCache};
+use self::memory::MemoryLock;
 use crate::config::{Founding, Identity, VoterAddress, catalog_file};
 use crate::control::leadership::LeadershipWatch;
 use crate::control::{ControlThread, Setup};
@@ -52,7 +52,7 @@ use crate::security::{Security, Tls, TlsMode};
 pub use crate::shards::cores::{core_count, cores_for};
 use crate::shards::threads::Threads;
 use crate::shards::{cores, launch, timing};
-use crate::transport::conn::{Budget, CLIENT_MEMORY_DEFAULT, CLIENT_MEMORY_MIN};
+use crate::transport::conn::Budget;
 pub use crate::{config, failure};
 
 /// How long to wait for a killed process's port to be released.
@@ -77,8 +77,7 @@ pub struct NodeBuilder {
     retention: BTreeMap<String, Retention>,
     cpus: Option<Vec<usize>>,
     balances_leaders: bool,
-    client_memory: usize,
-    read_cache: ReadCache,
+    memory: memory::Settings,
     rack: String,
     gossip_key_file: Option<PathBuf>,
     tls: Option<Tls>,
@@ -115,6 +114,7 @@ pub struct Node {
     name: String,
     storage: String,
     memory: Option<MemoryLock>,
+    listener_memory: Option<usize>,
     io_backend: IoBackend,
     notices: Receiver<String>,
     notifier: Notifier,
@@ -148,8 +148,7 @@ impl Node {
             retention: BTreeMap::new(),
             cpus: None,
             balances_leaders: true,
-            client_memory: CLIENT_MEMORY_DEFAULT,
-            read_cache: ReadCache::DEFAULT,
+            memory: memory::Settings::default(),
             rack: String::new(),
             gossip_key_file: None,
             tls: None,
@@ -452,6 +451,7 @@ impl NodeBuilder {
             warnings,
         } = self.check_against(&founding)?;
         let shard_count = usize::from(topology.shard_count);
+        let shares = self.memory.divide(shard_count).expect("checked above");
         let cpus = self.cpus.unwrap_or_else(|| match shard_count {
             1 => Vec::new(),
             _ => cores_for(0, 1, shard_count * cores::per_shard(self.is_polled)),
@@ -516,7 +516,10 @@ impl NodeBuilder {
                 } + &backend::status_suffix(&probe),
             },
             founding: founding.placement,
-            shape: self.shape,
+            shape: Shape {
+                arena_count: shares.arena_count,
+                ..self.shape
+            },
             timing: self.timing,
             balances_leaders: self.balances_leaders,
             root: directory,
@@ -528,18 +531,12 @@ impl NodeBuilder {
             relayed,
             board: board.clone(),
             security: security.clone(),
-            budget: Budget::new(self.client_memory, shard_count),
-            read_cache: self.read_cache.size(shard_count, self.client_memory),
+            budget: Budget::new(shares.clients, shard_count),
+            read_cache: shares.read_cache,
             notices: notices.clone(),
         };
         let (threads, events) = Threads::start(&identity.node_name, plan, &topology, listener)?;
-        let entrances = Entrances::open(
-            address,
-            tls_listener,
-            &security,
-            &threads,
-            self.client_memory,
-        );
+        let entrances = Entrances::open(address, tls_listener, &security, &threads, shares.clients);
         let entrances = entrances.map_err(StartError::Thread)?;
         let rack = if self.rack.is_empty() {
             catalog.rack_of(identity.node).to_owned()
@@ -582,6 +579,7 @@ impl NodeBuilder {
             name: identity.node_name,
             storage: calibration.to_string(),
             memory,
+            listener_memory: shares.listener,
             io_backend: probe.backend(),
             notices: notices_received,
             notifier: notices.notifier(),
@@ -597,12 +595,7 @@ impl NodeBuilder {
                 self.rack
             ));
         }
-        if self.client_memory < CLIENT_MEMORY_MIN {
-            let (size, least) = (self.client_memory, CLIENT_MEMORY_MIN >> 20);
-            return Err(format!(
-                "client memory of {size} bytes is too small; give at least {least}MiB"
-            ));
-        }
+        self.memory.divide(shard_count)?;
         let cpus = self.cpus.as_deref().unwrap_or_default();
         let allowed = cores::allowed();
         if let Some(cpu) = cpus.iter().find(|cpu| !allowed.contains(cpu)) {

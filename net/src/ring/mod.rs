@@ -56,6 +56,7 @@ pub use op::{Outcome, WriteMode};
 #[doc(hidden)]
 pub use polled::PollReport;
 pub use probe::{Lever, Probe, RingError, RingSetup, Use};
+pub(crate) use regions::populate;
 pub use request::READ_SIZE_MAX;
 pub use spin::{SPIN_LIMIT, Spin, SpinEnd, SpinMode};
 pub use vectored::VECTORED_SIZE_MAX;

@@ -7,7 +7,7 @@ use super::backend::Engine;
 use super::vectored::Vectored;
 use super::{Lever, Ring};
 
-/// Maximum number of registered regions per ring. A shard has about ten.
+/// Maximum number of registered regions per ring. A shard has up to 24.
 const REGION_COUNT_MAX: u16 = 64;
 
 /// The registered regions, in the order of the kernel's buffer indexes.
@@ -25,6 +25,20 @@ impl Regions {
     pub(super) fn find(&self, data: &Vectored) -> Option<u16> {
         let at = self.list.iter().position(|region| data.lies_in(region))?;
         u16::try_from(at).ok()
+    }
+}
+
+/// Allocates a region's pages, which takes milliseconds. Registering it afterwards is quick. A kernel that
+/// lacks either advice allocates them on first use.
+pub(crate) fn populate(region: Region) {
+    // SAFETY: it only reads a constant of the process.
+    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    let start = region.address.next_multiple_of(page);
+    let size = (region.address + region.size).saturating_sub(start) / page * page;
+    for advice in [libc::MADV_HUGEPAGE, libc::MADV_POPULATE_WRITE] {
+        // SAFETY: neither advice changes the contents or the validity of any memory, and the kernel
+        // rejects addresses that are not mapped.
+        unsafe { libc::madvise(std::ptr::without_provenance_mut(start), size, advice) };
     }
 }
 

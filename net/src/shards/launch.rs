@@ -17,6 +17,7 @@ use crate::config::shard_directory;
 use crate::disk::files::Files;
 use crate::disk::read_retry::ReadRetry;
 use crate::disk::{Calibration, Directory, DiskError, journal_name};
+use crate::event_loop::Buffers;
 use crate::event_loop::mesh::Mesh;
 use crate::event_loop::{ControlLink, EventLoop, Job, Network};
 use crate::failure::StartError;
@@ -147,6 +148,7 @@ impl Plan {
         }
         let mut files = Files::open(self.directory(id)?, &self.calibration, ring.waker())?;
         let names = Resolver::start(ring.waker(), resolver::look_up).map_err(StartError::Thread)?;
+        let buffers = Buffers::start(ring.waker()).map_err(StartError::Thread)?;
         // After the worker threads have started, so that they do not inherit the pin.
         if let Some(cpu) = cpu_of(0)
             && let Err(error) = cores::pin(*cpu)
@@ -178,7 +180,9 @@ impl Plan {
         let mut shard = shard?;
         files.remove_deleted_logs(&topology)?;
         self.timing.apply(&mut shard);
-        shard.link_journal_files(Some(LINK_SHARE));
+        shard.link_journal_files(Some(
+            std::env::var("K_SHARE").map_or(LINK_SHARE, |it| it.parse().expect("n")),
+        ));
         if !self.balances_leaders {
             shard.disable_balancing();
         }
@@ -198,7 +202,7 @@ impl Plan {
             board: Arc::clone(&self.board),
             security: self.security.clone(),
         };
-        let mut event_loop = EventLoop::new(ring, shard, network, files, notices);
+        let mut event_loop = EventLoop::new(ring, shard, network, files, buffers, notices);
         event_loop.read_cache = self.read_cache;
         event_loop.follow_topology(now, &topology);
         Ok(event_loop)

@@ -159,6 +159,17 @@ impl Flags {
         }
         Ok(builder)
     }
+
+    /// The least and the most memory of the listener.
+    pub(crate) fn memory_bounds(&self) -> (usize, usize) {
+        match self.kafka {
+            Some(_) => ringwood_kafka::memory_bounds(
+                self.kafka_group_memory,
+                self.kafka_transaction_memory,
+            ),
+            None => (0, 0),
+        }
+    }
 }
 
 pub(super) fn bind(address: SocketAddr) -> Result<ListenerBuilder, Failure> {

@@ -128,11 +128,15 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     read_lease: Option<Duration>,
 
-    /// Memory for the incomplete requests and unsent replies of all clients; at least 16MiB [default: 256MiB]
+    /// Memory for the whole node, from which its caches and buffers are sized [default: the container's limit, or the machine's memory]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    memory: Option<u64>,
+
+    /// Memory for the incomplete requests and unsent replies of all clients; at least 16MiB [default: 256MiB, or less if --memory is small]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     client_memory: Option<u64>,
 
-    /// Memory for recently read records, taken only when used; each shard gets at least 16MiB [default: a quarter of the container's or machine's memory, or less if the node needs it]
+    /// Memory for recently read records, taken only when used; each shard gets at least 16MiB [default: a share of --memory]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     read_cache: Option<u64>,
 
@@ -256,7 +260,11 @@ fn builder(args: &Args, retentions: &BTreeMap<String, Retention>) -> Result<Node
         .election_timeout_max(args.election_timeout_max)
         .read_lease(args.read_lease.unwrap_or_default())
         .rack(args.rack.clone().unwrap_or_default())
+        .own_process(args.kafka.memory_bounds())
         .lock_memory();
+    if let Some(size) = args.memory {
+        builder = builder.memory(usize::try_from(size).unwrap_or(usize::MAX));
+    }
     if let Some(cpus) = args.cpus.clone() {
         builder = builder.cpus(cpus);
     }
@@ -311,10 +319,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let ports = Vec::from_iter(kafka.iter().flat_map(|it| it.ports().cloned()));
     let http = args.http.bind()?;
     let mut retentions = retentions(args.retain_size.clone(), args.retain_for.clone())?;
-    let mut builder = builder(&args, &retentions)?;
-    if args.read_cache.is_none() {
-        builder = builder.read_cache_by_memory(kafka.as_ref().map_or(0, |it| it.memory_size()));
-    }
+    let builder = builder(&args, &retentions)?;
     // A stalled disk can block startup, and must not block signal handling.
     let mut starting = tokio::task::spawn_blocking(move || builder.start());
     let node = tokio::select! {

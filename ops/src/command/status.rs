@@ -7,6 +7,7 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant, SystemTime};
 
 use ringwood_core::gossip::State;
+use ringwood_core::shard::observe::Cause;
 use ringwood_net::client::admin::MemberState;
 use ringwood_net::client::{Client, ReplicaState};
 use ringwood_ops::cli::exit::{Exit, Failure};
@@ -200,6 +201,13 @@ fn page(Document { survey, capacity }: &Document) -> String {
     let scrubs = survey.nodes.iter().filter_map(scrub_line);
     let notes: String = (node_lines(survey))
         .chain(capacity.certificates_line())
+        .chain(
+            survey
+                .nodes
+                .iter()
+                .flat_map(backpressure_lines)
+                .take(ROW_COUNT_SHORT),
+        )
         .chain(scrubs.take(ROW_COUNT_SHORT))
         .chain(survey.nodes.iter().filter_map(gossip_line))
         .collect();
@@ -318,6 +326,23 @@ fn scrub_line(node: &Node) -> Option<String> {
     let scrub = node.scrub.as_ref()?;
     let is_shown = scrub.done_bytes < scrub.total_bytes || scrub.damage_found > 0;
     is_shown.then(|| format!("{} scrub: {}\n", node.name, scrub_cell(node)))
+}
+
+fn backpressure_lines(node: &Node) -> impl Iterator<Item = String> {
+    Cause::ALL.into_iter().filter_map(|cause| {
+        let it = (node.backpressure.get(cause.word())).filter(|it| it.recent_percent > 0)?;
+        let why = match cause {
+            Cause::OwnSegments => "its segment writes are behind",
+            Cause::FollowerSegments => "its followers' segment writes are behind",
+            Cause::JournalFull => "its journal is full",
+            Cause::Uncommitted => "too many records wait for a majority",
+        };
+        let total = show_duration(Duration::from_millis(it.total_ms));
+        Some(format!(
+            "{} slows producers {}% of the time ({total} in all): {why}\n",
+            node.name, it.recent_percent
+        ))
+    })
 }
 
 /// Scrub progress and damage counts.

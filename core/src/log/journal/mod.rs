@@ -250,6 +250,12 @@ impl Journal {
         end.saturating_sub(self.arenas.written() + VOTE_ROOM * HARD_STATE_SIZE)
     }
 
+    /// The size of the open batch; 0 while it has no item.
+    pub(crate) fn open_size(&self) -> usize {
+        let open = self.open.as_ref().filter(|run| run.item_count > 0);
+        open.map_or(0, |_| self.arenas.written())
+    }
+
     // ---- blocks
 
     /// Begins a block, in a new write batch if the first append would not fit. Nothing else may be

@@ -1,8 +1,10 @@
 //! What every component gets: the time, the configuration, the effect list and counters.
 
+use super::backpressure::Backpressure;
 use super::counters::Counters;
 use super::elections::Elections;
 use super::encoder::Encoder;
+use super::pace::Pace;
 use super::stages::Stages;
 use crate::clocks::{self, Clocks};
 use crate::frame::Lane;
@@ -32,6 +34,8 @@ pub(crate) struct Context {
     /// The caller's list, for the duration of one input.
     pub(crate) effects: Effects,
     pub(crate) encoder: Encoder,
+    pub(crate) pace: Pace,
+    pub(crate) backpressure: Backpressure,
     pub(crate) stages: Stages,
     pub(crate) counters: Counters,
     pub(crate) elections: Elections,
@@ -53,6 +57,8 @@ impl Context {
             deadline: now,
             read_lease: Nanos(0),
             effects: Effects::default(),
+            pace: Pace::new(now),
+            backpressure: Backpressure::default(),
             stages: Stages::new(now),
             counters: Counters::default(),
             elections: Elections::new(),

@@ -33,6 +33,8 @@ pub struct Counters {
     pub journal_writes: u64,
     /// Their size.
     pub journal_bytes: u64,
+    /// Bytes read from the journal, because their blocks had left the write cache.
+    pub journal_read_bytes: u64,
 }
 
 /// The memory of the read cache.

@@ -1,16 +1,19 @@
 //! Types that all components share. Nothing here depends on a component.
 
 mod backoff;
+mod backpressure;
 mod blocks;
 mod context;
 mod counters;
 mod elections;
 mod encoder;
+mod pace;
 mod samples;
 mod slot;
 mod stages;
 
 pub(super) use backoff::Backoff;
+pub use backpressure::{Backpressure, Cause};
 pub(super) use blocks::{
     BlockRange, BlockRef, FetchFailure, are_linked, check_blocks, describe_failures,
     have_all_failed, trusted_blocks, valid_blocks,
@@ -19,6 +22,7 @@ pub(super) use context::{Context, earliest};
 pub use counters::{Counters, Histogram, ReadCacheUsage};
 pub use elections::{Election, ElectionCause};
 pub(super) use encoder::Encoder;
+pub(super) use pace::{PIECES_PER_SECOND, Pace, rate_of, scale, time_for};
 pub(super) use samples::Samples;
 pub(super) use slot::{Cursor, Slot, SlotMap, SlotQueue, SlotSet};
 

@@ -213,6 +213,10 @@ impl SlotQueue {
         }
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.heap.len()
+    }
+
     pub(crate) fn first(&self) -> Option<(u64, Slot)> {
         self.heap.first().copied()
     }

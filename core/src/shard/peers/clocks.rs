@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Party, Peers};
+use super::{Party, Peers, PeersState};
 use crate::clocks::{Reading, SKEW_MAX_MS};
 use crate::frame::Lane;
 use crate::frame::v2::{self, AGED_COUNT_MAX, Aged, ClockReport};
@@ -13,6 +13,17 @@ use crate::id::{ConnectionId, Nanos, NodeId};
 pub(super) struct ClockLink {
     connection: ConnectionId,
     echo: u64,
+}
+
+impl PeersState {
+    /// Once its connection has closed, a peer may come back with an older release.
+    pub(crate) fn speaks_v5(&self, peer: NodeId) -> bool {
+        let party = self
+            .clock_links
+            .get(&peer)
+            .and_then(|it| self.party(it.connection));
+        matches!(party, Some(Party::Peer(..))) && self.liveness.is_connected(peer)
+    }
 }
 
 impl Peers<'_> {
@@ -61,10 +72,8 @@ impl Peers<'_> {
 
     pub(crate) fn report_clock(&mut self, peer: NodeId, mut aged: Vec<Aged>) {
         let time = self.cx.time().unwrap_or(0);
-        // Once its connection has closed, the peer may come back with an older release.
-        if let Some(&ClockLink { connection, echo }) = self.peers.clock_links.get(&peer)
-            && matches!(self.peers.party(connection), Some(Party::Peer(..)))
-            && self.peers.liveness.is_connected(peer)
+        if let Some(&ClockLink { echo, .. }) = self.peers.clock_links.get(&peer)
+            && self.peers.speaks_v5(peer)
             && (time > 0 || !aged.is_empty())
         {
             aged.truncate(AGED_COUNT_MAX);

@@ -31,7 +31,7 @@ const WINDOW: Nanos = Nanos::from_millis(10_000);
 /// Round trips needed before a measurement replaces the default.
 const SAMPLE_COUNT_MIN: u32 = 16;
 /// A journal write that takes longer has stalled, even on a busy rotating disk.
-const WRITE_TIME_MAX: Nanos = Nanos::from_millis(500);
+pub(crate) const WRITE_TIME_MAX: Nanos = Nanos::from_millis(500);
 /// A write has stalled if it takes this many times longer than a peer's slowest. With a lower
 /// factor, leadership would move from one slow disk to the next.
 pub(super) const STALL_FACTOR: u64 = 4;

@@ -2,8 +2,8 @@
 //!
 //! A peer's messages count only after its identity is verified and durable here.
 
-mod cluster;
 mod clocks;
+mod cluster;
 mod connections;
 mod durability;
 mod handshake;
@@ -13,7 +13,7 @@ mod pins;
 mod session;
 
 pub(super) use handshake::Handshake;
-pub(super) use liveness::{ELECTION_MAX, ELECTION_MIN, PeerTimings};
+pub(super) use liveness::{ELECTION_MAX, ELECTION_MIN, PeerTimings, WRITE_TIME_MAX};
 pub(super) use pins::Identities;
 pub(super) use session::{Party, gate_of};
 

@@ -180,7 +180,9 @@ impl Reader<'_> {
         let fill = self.reader.fills.all.remove(&(slot, from));
         let fill = fill.expect("a fill ends once");
         if fill.is_sequential {
-            self.reader.ahead.on_finished(self.cx.now);
+            self.reader
+                .ahead
+                .on_finished(self.cx.now, &mut self.cx.pace);
         }
         fill
     }

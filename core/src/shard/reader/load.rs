@@ -4,7 +4,7 @@ use super::found::{Found, ReadBuffer};
 use super::locate::{Corruption, Job, Learned, ReadRequest, Step};
 use super::purpose::{Purpose, RawPurpose};
 use super::{ReadEvent, Reader};
-use crate::id::Offset;
+use crate::id::{Lsn, Offset};
 use crate::limits::SECTOR_SIZE;
 use crate::shard::common::Slot;
 use crate::shard::{Effect, LoadId, Source};
@@ -32,6 +32,8 @@ impl ReadResult {
 pub(super) enum Pending {
     Job(Purpose, Job),
     Raw(RawPurpose),
+    /// The chunk of the journal that starts here.
+    Chunk(Lsn),
     /// For the read cache's fill at this offset.
     Fill(Offset, Job),
 }
@@ -71,12 +73,8 @@ impl Reader<'_> {
     pub(crate) fn on_loaded(&mut self, load: LoadId, read: &ReadBuffer) {
         let pending = self.reader.in_flight.remove(&load);
         match pending.expect("a read completes once") {
-            (slot, Pending::Job(purpose, mut job)) => {
-                let step = self.take_loaded(slot, &mut job, read);
-                if let Some(result) = self.resume_job(slot, purpose, job, step) {
-                    self.report(slot, ReadEvent::Blocks(purpose, result));
-                }
-            }
+            (slot, Pending::Job(purpose, job)) => self.on_job_loaded(slot, purpose, job, read),
+            (_, Pending::Chunk(start)) => self.on_chunk_loaded(start, &read.contiguous()),
             (slot, Pending::Raw(purpose)) => {
                 self.report(slot, ReadEvent::Bytes(purpose, read.contiguous()))
             }
@@ -85,6 +83,19 @@ impl Reader<'_> {
                 let step = self.take_loaded(slot, &mut job, read);
                 self.resume_fill(slot, from, job, step);
             }
+        }
+    }
+
+    pub(super) fn on_job_loaded(
+        &mut self,
+        slot: Slot,
+        purpose: Purpose,
+        mut job: Job,
+        read: &ReadBuffer,
+    ) {
+        let step = self.take_loaded(slot, &mut job, read);
+        if let Some(result) = self.resume_job(slot, purpose, job, step) {
+            self.report(slot, ReadEvent::Blocks(purpose, result));
         }
     }
 
@@ -100,6 +111,11 @@ impl Reader<'_> {
             Ok(result) => return Some(result),
             Err(wanted) => wanted,
         };
+        if matches!(purpose, Purpose::Batch | Purpose::Relocation) {
+            let (mut job, read) = self.read_back(slot, purpose, job, wanted)?;
+            let step = self.take_loaded(slot, &mut job, &read);
+            return self.resume_job(slot, purpose, job, step);
+        }
         // A paced chunk reads no more than it may send.
         let is_chunk = matches!(purpose, Purpose::Peer(_) | Purpose::Query(_));
         if is_chunk && job.size_max < self.cx.shape.catch_up_size {
@@ -149,6 +165,9 @@ impl Reader<'_> {
 
     pub(super) fn push_load(&mut self, slot: Slot, pending: Pending, wanted: &ReadRequest) {
         assert!(wanted.size > 0, "empty read");
+        if let Source::Journal { .. } = wanted.source {
+            self.cx.counters.journal_read_bytes += wanted.size as u64;
+        }
         self.reader.last_id += 1;
         let load = LoadId(self.reader.last_id);
         self.reader.in_flight.insert(load, (slot, pending));

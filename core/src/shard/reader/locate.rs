@@ -60,6 +60,7 @@ pub(crate) struct Corruption {
 #[derive(Clone, Copy, Debug)]
 enum Reading {
     Journal {
+        file: u64,
         first: Index,
         last: Index,
         skip: usize,
@@ -145,6 +146,14 @@ impl Job {
         job
     }
 
+    /// The journal file that it is reading, unless that read is a retry.
+    pub(super) fn journal_file(&self) -> Option<u64> {
+        match self.reading? {
+            Reading::Journal { file, .. } if self.tries == 0 => Some(file),
+            _ => None,
+        }
+    }
+
     pub(super) fn take_learned(&mut self) -> Option<Learned> {
         self.learned.take()
     }
@@ -185,6 +194,7 @@ impl Job {
                 last,
                 skip,
                 corruption,
+                ..
             } => {
                 let found = from_journal(group, read, first, last, skip);
                 found.map(Step::Found).ok_or(corruption)
@@ -225,6 +235,7 @@ impl Job {
             return Step::Corrupt(corruption);
         }
         self.reading = Some(Reading::Journal {
+            file: journal.ring().file_of(place.lsn),
             first,
             last,
             skip,

@@ -11,6 +11,7 @@ mod locate;
 mod piece;
 mod purpose;
 mod read_ahead;
+mod read_back;
 
 pub use found::ReadBuffer;
 pub(super) use found::{Found, cached, same_run};
@@ -53,6 +54,7 @@ pub(super) struct ReaderState {
     cache: Cache,
     fills: Fills,
     ahead: ReadAhead,
+    pub(super) read_back: read_back::ReadBack,
     events: VecDeque<(Slot, ReadEvent)>,
 }
 
@@ -88,7 +90,9 @@ impl ReaderState {
     }
 
     pub(super) fn is_reading_group(&self, slot: Slot) -> bool {
-        self.in_flight.values().any(|(of, _)| *of == slot) || self.fills.has_any(slot)
+        self.in_flight.values().any(|(of, _)| *of == slot)
+            || self.fills.has_any(slot)
+            || self.read_back.has_job_of(slot)
     }
 
     /// Drops all of a log's blocks from the read cache.

@@ -1,24 +1,21 @@
 //! Reads segments into the cache ahead of sequential readers.
 //!
 //! A fetch that starts where a disk read ended begins read-ahead, and the first fetch that reaches a piece
-//! which was read ahead continues it. While the journal is busy, such reads take turns and leave it a
-//! third of the disk's time.
+//! which was read ahead continues it. While the journal is busy, such reads take turns at the
+//! shard's pace.
 
 use std::collections::VecDeque;
 
 use super::Reader;
 use crate::id::{Nanos, Offset};
-use crate::limits::{AHEAD_STREAM_COUNT_MAX, LOAD_COUNT_MAX};
-use crate::shard::common::Slot;
+use crate::limits::LOAD_COUNT_MAX;
+use crate::shard::common::{Pace, Slot};
 
 /// Read-ahead stops at this many fills, which leaves the other reads to fetches that wait.
 pub(super) const FILL_COUNT_MAX: usize = LOAD_COUNT_MAX / 2;
 
 /// The most reads that start together while the journal is busy.
 const ROUND_COUNT_MAX: usize = 16;
-
-/// While the journal is busy, each round of reads is followed by a pause of half its length, up to this.
-const PAUSE_MAX: Nanos = Nanos::from_millis(20);
 
 #[derive(Debug, Default)]
 pub(super) struct ReadAhead {
@@ -30,9 +27,10 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
-    pub(super) fn on_finished(&mut self, now: Nanos) {
+    pub(super) fn on_finished(&mut self, now: Nanos, pace: &mut Pace) {
+        pace.on_work();
         self.reading_count -= 1;
-        self.paused_until = now.after(Nanos(now.since(self.started_at).0 / 2).min(PAUSE_MAX));
+        self.paused_until = now.after(pace.read_pause(now.since(self.started_at)));
     }
 }
 
@@ -88,7 +86,7 @@ impl Reader<'_> {
         let ahead = &mut self.reader.ahead;
         let mut count = ahead.queue.len();
         if !self.replicas.is_journal_idle(now) {
-            count = count.div_ceil(AHEAD_STREAM_COUNT_MAX).min(ROUND_COUNT_MAX);
+            count = self.cx.pace.read_count(count).min(ROUND_COUNT_MAX);
         }
         ahead.started_at = now;
         ahead.reading_count += count;

@@ -13,6 +13,7 @@ mod gaps;
 mod group;
 mod groups;
 mod held;
+mod intake;
 mod lease;
 mod loss;
 mod members;
@@ -88,6 +89,7 @@ pub(super) struct ReplicasState {
     pub(super) sizes: Sizes,
     /// This node and those of its peers that have run out of space.
     pub(super) full_nodes: BTreeMap<NodeId, Fullness>,
+    pub(super) intake: intake::Intake,
     /// The oldest required LSN may have advanced.
     pub(super) is_reclaim_due: bool,
     /// Changes of leadership that the caller has not taken: the term, and whether this node leads.
@@ -117,6 +119,7 @@ impl ReplicasState {
             quiescence,
             sizes: Sizes::default(),
             full_nodes: BTreeMap::new(),
+            intake: intake::Intake::default(),
             is_reclaim_due: true,
             leadership: BTreeMap::new(),
             term_changed_at: Nanos(0),

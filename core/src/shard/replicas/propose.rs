@@ -40,6 +40,7 @@ impl Replicas<'_> {
             return;
         };
         self.replicas.sizes.uncommitted += u64::from(entry.size);
+        self.replicas.intake.on_block(self.cx.config.me, entry.size);
         let group = &mut self.replicas.groups[slot];
         group.propose(entry);
         group.on_journaled(entry.place.lsn);

@@ -148,6 +148,9 @@ impl Replication<'_> {
             };
             self.replicas.groups[slot].on_block_copied(&block);
             self.replicas.sizes.uncommitted += u64::from(entry.size);
+            if let Supplier::Leader(leader) = claim.supplier {
+                self.replicas.intake.on_block(leader, entry.size);
+            }
             entries.push(entry);
         }
         self.update_space_queue(slot, is_short, !entries.is_empty());

@@ -16,6 +16,7 @@ use crate::frame::Lane;
 use crate::frame::peer::Restore;
 use crate::id::{GroupId, Index, Nanos, NodeId, Offset};
 use crate::shard::common::Slot;
+use crate::shard::peers::WRITE_TIME_MAX;
 use crate::shard::replicas::Fullness;
 use crate::topology::CATALOG;
 
@@ -58,12 +59,15 @@ impl Replication<'_> {
     /// The `write_span` of this node's heartbeats.
     pub(super) fn reported_write_span(&self) -> Nanos {
         let own = self.replicas.full_nodes.get(&self.cx.config.me);
+        let measured = self.replication.stall.writes.span(self.cx.now);
         match FULL_WRITE_TIMES
             .iter()
             .find(|(level, _)| Some(level) == own)
         {
             Some((_, span)) => *span,
-            None => self.replication.stall.writes.span(self.cx.now),
+            // Peers move no leader to a disk that is this slow.
+            None if self.is_overrun() => measured.max(WRITE_TIME_MAX),
+            None => measured,
         }
     }
 

@@ -1,4 +1,4 @@
-//! Leadership transfers: for balance, from a drained or full node, on request, and at shutdown.
+//! Leadership transfers: for balance, from a drained, full or overrun node, on request, and at shutdown.
 
 use super::Replication;
 use super::balance::{LAG_SIZE_MAX, LogView, may_lead};
@@ -16,7 +16,8 @@ impl Replication<'_> {
     pub(crate) fn balance_leaders(&mut self) {
         let now = self.cx.now;
         let is_drained = !may_lead(&self.cx.topology, self.cx.config.me);
-        let is_leaving = is_drained || self.must_hand_over();
+        let is_full = self.must_hand_over();
+        let is_leaving = is_drained || is_full || self.is_overrun();
         // A version 1 peer would never give a log back.
         let stable_since = |peer| {
             self.peers
@@ -59,7 +60,10 @@ impl Replication<'_> {
             // Without a writable quorum no leader is better than another, so only a drain moves it.
             let has_fit_disk = match self.replicas.is_full(peer) {
                 true => is_drained && !self.replicas.has_writable_quorum(group),
-                false if is_leaving && !is_drained => self.replicas.has_writable_quorum(group),
+                false if is_full && !is_drained => self.replicas.has_writable_quorum(group),
+                false if is_leaving && !is_drained && !self.replicas.has_faster_majority(group) => {
+                    false
+                }
                 false => self.peers.liveness.has_timely_disk(peer),
             };
             is_current && has_fit_disk && !self.repair.agreement(slot).differs(peer)

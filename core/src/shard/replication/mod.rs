@@ -7,6 +7,7 @@ mod heartbeat;
 mod leadership;
 mod links;
 mod messages;
+mod overload;
 mod pull;
 mod refer;
 mod send;
@@ -21,6 +22,7 @@ use super::peers::PeersState;
 use super::reader::ReaderState;
 use super::repair::{Repair, RepairState};
 use super::replicas::{Replicas, ReplicasState};
+use super::storage::Storage;
 use super::storage::StorageState;
 use super::transfer::{Transfer, TransferState};
 use crate::id::{Nanos, NodeId};
@@ -38,6 +40,7 @@ pub(super) struct ReplicationState {
     stall: Stall,
     links: links::LinkWatch,
     full: full::FullWatch,
+    overload: overload::Overload,
     takeovers: Takeovers,
     pulls: Pulls,
     referrals: Referrals,
@@ -53,6 +56,7 @@ impl ReplicationState {
             stall: Stall::new(now),
             links: links::LinkWatch::default(),
             full: full::FullWatch::default(),
+            overload: overload::Overload::default(),
             takeovers: Takeovers::default(),
             pulls: Pulls::default(),
             referrals: Referrals::default(),
@@ -107,7 +111,7 @@ pub(super) struct Replication<'a> {
 }
 
 impl Replication<'_> {
-    calls! { replicas: Replicas, transfer: Transfer, repair: Repair }
+    calls! { storage: Storage, replicas: Replicas, transfer: Transfer, repair: Repair }
 
     pub(super) fn disk_alarms(&self, alarms: &mut Vec<String>) {
         alarms.extend(self.replication.stall.alarm(self.cx.now));

@@ -11,15 +11,18 @@ use crate::frame::Frame;
 use crate::frame::client::{AppendReply, ArchivedAppend};
 use crate::frame::code::{Durability, NotCommittedReason, Outcome};
 use crate::frame::v2::append::{Conditions, Operation, Reason};
+use crate::id::Nanos;
 use crate::id::{
     ConnectionId, Epoch, Index, NodeId, Offset, ProducerId, RequestId, Sequence, Term,
 };
+use crate::log::block::builder::block_size;
 use crate::log::block::{AppendHeader, BlockError, BlockKind};
 use crate::log::producers::SEQUENCE_END;
 use crate::log::producers::{ProducerRefusal, Verdict};
 use crate::log::state::log_state::Change;
 use crate::raft::ProposeRefusal;
 use crate::shard::Shortage;
+use crate::shard::common::Cause;
 use crate::shard::common::Slot;
 use crate::shard::replicas::{Fullness, Group};
 use crate::topology::{CATALOG, Level};
@@ -31,6 +34,8 @@ pub(super) struct AppendRefusal {
     retry_after_us: u32,
     /// Depends on the reason: the expected sequence, the newest epoch or the end offset.
     detail: u64,
+    /// Set if the refusal is backpressure.
+    cause: Option<Cause>,
 }
 
 impl AppendRefusal {
@@ -40,6 +45,7 @@ impl AppendRefusal {
             leader: None,
             retry_after_us: 0,
             detail: 0,
+            cause: None,
         }
     }
 
@@ -49,6 +55,7 @@ impl AppendRefusal {
             leader: None,
             retry_after_us: 0,
             detail,
+            cause: None,
         }
     }
 
@@ -70,6 +77,13 @@ impl AppendRefusal {
         Self {
             retry_after_us: RETRY_AFTER_US,
             ..Self::of(NotCommittedReason::DiskFull)
+        }
+    }
+
+    fn backpressure(cause: Cause) -> Self {
+        Self {
+            cause: Some(cause),
+            ..Self::overloaded()
         }
     }
 
@@ -102,6 +116,13 @@ impl Requests<'_> {
         refusal: AppendRefusal,
     ) -> AppendReply {
         self.cx.counters.appends_refused += 1;
+        if let Some(cause) = refusal.cause {
+            let end = self
+                .cx
+                .now
+                .after(Nanos::from_micros(refusal.retry_after_us.into()));
+            self.cx.backpressure.add(cause, self.cx.now, end);
+        }
         // The term lets a client recognise a stale leader.
         let term = self.replicas.groups[slot].raft().term().0;
         AppendReply {
@@ -170,7 +191,7 @@ impl Requests<'_> {
                     retry_after_us: RETRY_AFTER_US,
                     ..AppendRefusal::of(NotCommittedReason::Transferring)
                 },
-                ProposeRefusal::Full => AppendRefusal::overloaded(),
+                ProposeRefusal::Full => AppendRefusal::backpressure(Cause::Uncommitted),
             })?;
         self.check_share(group)?;
         if group.log().restoring.is_some() {
@@ -334,7 +355,7 @@ impl Requests<'_> {
         if group.uncommitted_size() < share || group.id() == CATALOG {
             Ok(())
         } else {
-            Err(AppendRefusal::overloaded())
+            Err(AppendRefusal::backpressure(Cause::Uncommitted))
         }
     }
 
@@ -392,6 +413,7 @@ impl Requests<'_> {
         self.requests.logs[slot].acks.push_back(Ack {
             index,
             offset,
+            size: block_size(header.payload_size as usize) as u32,
             ..ack
         });
         Ok(())
@@ -406,6 +428,12 @@ impl Requests<'_> {
         conditions: &Conditions,
         chunks: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(Index, Offset), AppendRefusal> {
+        if let Some(cause) = self.excess_cause(slot, header.payload_size) {
+            return Err(AppendRefusal {
+                retry_after_us: 10 * RETRY_AFTER_US,
+                ..AppendRefusal::backpressure(cause)
+            });
+        }
         // The backlog can change only after the open block is closed.
         let is_open = self.replicas.open_slot() == Some(slot);
         if !is_open && self.storage().is_backed_up(slot) {
@@ -461,7 +489,7 @@ impl Requests<'_> {
         if self.storage.shortage() == Some(Shortage::Space) {
             AppendRefusal::disk_full()
         } else {
-            AppendRefusal::overloaded()
+            AppendRefusal::backpressure(Cause::JournalFull)
         }
     }
 
@@ -470,7 +498,7 @@ impl Requests<'_> {
             .acks
             .pop_front_if(|ack| ack.index <= index)
         {
-            self.reply_committed(ack, term);
+            self.acknowledge_in_turn(slot, ack, term);
         }
         for ack in self.requests.logs[slot].retried.take_through(index) {
             self.reply_committed(ack, term);

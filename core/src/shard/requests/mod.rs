@@ -13,6 +13,7 @@ mod fragments;
 mod import;
 mod readmission;
 mod retries;
+mod throttle;
 mod tier;
 mod transactions;
 mod trim;
@@ -48,6 +49,7 @@ const RETRY_AFTER_US: u32 = 5_000;
 struct Waiters {
     /// Appends of this leadership that wait for their commit, by ascending index.
     acks: VecDeque<Ack>,
+    delayed: throttle::DelayedAcks,
     retried: Retries,
     readmissions: Readmissions,
     /// Long polls at the end of the log.
@@ -72,6 +74,7 @@ struct Waiters {
 #[derive(Debug, Default)]
 pub(super) struct RequestsState {
     logs: SlotMap<Waiters>,
+    throttle: throttle::Throttle,
     next_read: u64,
     /// Bytes returned to readers in this turn.
     fetched_size: usize,
@@ -98,7 +101,9 @@ impl RequestsState {
     }
 
     pub(super) fn remove_group(&mut self, slot: Slot) {
-        self.logs.remove(slot);
+        if let Some(mut log) = self.logs.remove(slot) {
+            self.throttle.forget(slot, &mut log.delayed, None);
+        }
     }
 
     pub(super) fn stop(&mut self) {
@@ -115,7 +120,9 @@ impl RequestsState {
 
     pub(super) fn has_pending_appends(&self) -> bool {
         let mut logs = self.logs.iter();
-        logs.any(|(_, log)| !log.acks.is_empty() || !log.retried.is_empty())
+        logs.any(|(_, log)| {
+            !log.acks.is_empty() || !log.retried.is_empty() || !log.delayed.is_empty()
+        })
     }
 
     /// When the first long poll of a log expires.
@@ -186,6 +193,7 @@ impl Requests<'_> {
     }
 
     pub(super) fn on_stepped_down(&mut self, slot: Slot, leader: Option<NodeId>) {
+        while self.release_first(slot) {}
         self.abandon_acks(slot, leader);
         self.abandon_upload(slot);
         self.requests.logs[slot].imported.clear();
@@ -204,6 +212,9 @@ impl Requests<'_> {
                 self.replicas.groups.wake(slot);
             }
             log.acks.retain(|ack| ack.connection != connection);
+            self.requests
+                .throttle
+                .forget(slot, &mut log.delayed, Some(connection));
             log.retried.forget_connection(connection);
             log.uploads.forget_connection(connection);
             log.confirming

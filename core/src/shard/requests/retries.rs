@@ -12,6 +12,8 @@ pub(super) struct Ack {
     pub(super) request: RequestId,
     /// The offset of the append's first record.
     pub(super) offset: Offset,
+    /// About the bytes that it added to the journal; 0 for a retry or a request without records.
+    pub(super) size: u32,
 }
 
 #[derive(Debug, Default)]

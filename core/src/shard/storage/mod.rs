@@ -24,7 +24,7 @@ pub(super) use reclaim::evict_below;
 
 use std::collections::VecDeque;
 
-use super::common::{BlockRange, Context, Slot, SlotMap};
+use super::common::{BlockRange, Context, Slot, SlotMap, earliest};
 use super::reader::{Reader, ReaderState};
 use super::replicas::{Replicas, ReplicasState};
 use super::{SegmentWriteId, Shape, Shortage};
@@ -135,8 +135,11 @@ impl StorageState {
     }
 
     pub(super) fn deadline(&self) -> Option<Nanos> {
-        let writes = self.queue.deadline().or(self.marker.deadline());
-        writes.into_iter().chain(self.links.deadline()).min()
+        earliest([
+            self.queue.deadline(),
+            self.marker.deadline(),
+            self.links.deadline(),
+        ])
     }
 
     #[cfg(feature = "sim")]

@@ -26,6 +26,9 @@ impl Storage<'_> {
         }
         let lowest = self.lowest_needed();
         self.replicas.journal.release_below(lowest);
+        self.reader
+            .read_back
+            .release_below(lowest, &self.cx.shape.ring);
         self.relocate_blocks(lowest, repairs);
     }
 

@@ -16,9 +16,12 @@ use crate::limits::{PACK_LOG_COUNT_MIN, SECTOR_SIZE};
 use crate::log::arena::Arenas;
 use crate::log::footer::{FooterBuilder, SEGMENT_FOOTER_SIZE};
 use crate::log::segment::{SEGMENT_HEAD_SIZE_MAX, SegmentHeader, SegmentState};
+use crate::shard::Shape;
 use crate::shard::common::Slot;
+use crate::shard::common::scale;
 use crate::shard::config::node_tag;
 use crate::shard::reader::{Found, Job, Purpose, ReadResult, Want};
+use crate::shard::replicas::Group;
 use crate::shard::replicas::SegmentFile;
 use crate::shard::{Effect, SegmentWriteId, Shortage};
 
@@ -27,6 +30,14 @@ const FULL_PAUSE: Nanos = Nanos::from_millis(500);
 
 /// Fills the space of a lost block. Neither a block nor padding starts with it.
 const FILLER: u8 = 0xFF;
+
+/// The waiting bytes at which a log is written. They differ between its replicas, so that a majority is not
+/// delayed by the same write.
+fn write_threshold(group: &Group, shape: &Shape) -> u64 {
+    let (raft, size) = (group.raft(), shape.segment_write_size as u64);
+    let rank = raft.voters().iter().filter(|it| **it < raft.me()).count();
+    size + scale(size / 8, rank as u64, raft.voters().len() as u64)
+}
 
 impl Storage<'_> {
     pub(crate) fn advance_segments(&mut self, slot: Slot, repairs: &impl RepairStatus) {
@@ -71,7 +82,9 @@ impl Storage<'_> {
         if waiting == 0 || writer.lost_until.is_some_and(|until| self.cx.now < until) {
             return;
         }
-        let is_enough = waiting >= shape.segment_write_size as u64 || writer.is_roll_due;
+        let is_enough = waiting >= shape.segment_write_size as u64
+            && waiting >= write_threshold(group, shape)
+            || writer.is_roll_due;
         // The first block may have been relocated, so it need not be the oldest.
         // The last result is a lower bound, and cheaper to read.
         let must_evict = group.journal_floor() < below
@@ -81,7 +94,12 @@ impl Storage<'_> {
             writer.relocated_size = waiting;
         } else if (is_enough || must_evict) && !self.waits_for_link(slot, repairs) {
             self.storage.writers[slot].stage = Stage::Queued;
-            self.storage.queue.queue(slot);
+            let is_copy = self.route_of(slot, repairs) == Route::Copy;
+            let group = &mut self.replicas.groups[slot];
+            let oldest = group.oldest_required(group.segmented(), durable);
+            self.storage
+                .queue
+                .queue(slot, oldest, if is_copy { waiting } else { 0 });
         }
     }
 
@@ -94,7 +112,12 @@ impl Storage<'_> {
     }
 
     /// Starts a queued write, unless it is no longer wanted. Returns whether it reads blocks.
-    pub(super) fn begin_batch(&mut self, slot: Slot, repairs: &impl RepairStatus) -> bool {
+    pub(super) fn begin_batch(
+        &mut self,
+        slot: Slot,
+        size_max: usize,
+        repairs: &impl RepairStatus,
+    ) -> bool {
         let group = &mut self.replicas.groups[slot];
         if !matches!(self.storage.writers[slot].stage, Stage::Queued) {
             return false;
@@ -104,7 +127,7 @@ impl Storage<'_> {
             self.storage.writers[slot].stage = Stage::Idle;
             return false;
         }
-        let (next, has_segment) = (group.segmented().next(), last.is_some());
+        let (through, has_segment) = (group.segmented(), last.is_some());
         if let Route::Link(file) = self.route_of(slot, repairs)
             && self.map_file(slot, file).is_some()
         {
@@ -115,8 +138,12 @@ impl Storage<'_> {
             }
             return false;
         }
-        self.storage.writers[slot].stage = Stage::Batching(Batch::default());
-        self.extend_batch(slot, next, repairs);
+        self.storage.writers[slot].stage = Stage::Batching(Batch {
+            size_max,
+            through,
+            ..Batch::default()
+        });
+        self.extend_batch(slot, repairs);
         true
     }
 
@@ -139,21 +166,33 @@ impl Storage<'_> {
         lsn < evict_below(self.replicas, &self.cx.shape)
     }
 
-    fn extend_batch(&mut self, slot: Slot, next: Index, repairs: &impl RepairStatus) {
-        let group = &self.replicas.groups[slot];
-        let Stage::Batching(batch) = &self.storage.writers[slot].stage else {
-            panic!("no batch is open")
-        };
-        let size_max = self
-            .cx
-            .shape
-            .batch_size(group.log())
-            .saturating_sub(batch.size);
+    /// Adds blocks until the batch ends, or waits for a disk read.
+    fn extend_batch(&mut self, slot: Slot, repairs: &impl RepairStatus) {
         let last = self.batch_end(slot);
-        let job = Job::new(&self.cx.shape, Want::Index(next), last, size_max);
-        if let Some(result) = self.reader().read_blocks(slot, Purpose::Batch, job) {
-            self.on_batch_read(slot, result, repairs);
+        loop {
+            let Stage::Batching(batch) = &self.storage.writers[slot].stage else {
+                panic!("no batch is open")
+            };
+            let (next, size_max) = (
+                Want::Index(batch.through.next()),
+                batch.size_max - batch.size,
+            );
+            let job = Job::new(&self.cx.shape, next, last, size_max);
+            let result = self.reader().read_blocks(slot, Purpose::Batch, job);
+            if !result.is_some_and(|it| self.add_to_batch(slot, it, last, repairs)) {
+                return;
+            }
         }
+    }
+
+    /// Whether the block after `last` would have to be read from another journal file. All logs finish with
+    /// one file first, so that it is read once.
+    fn needs_next_file(&self, slot: Slot, last: Index) -> bool {
+        let (group, ring) = (&self.replicas.groups[slot], &self.cx.shape.ring);
+        let lsn = |index| group.entry(index).map(|it| it.place.lsn);
+        lsn(last).zip(lsn(last.next())).is_some_and(|(lsn, next)| {
+            ring.file_of(lsn) < ring.file_of(next) && self.replicas.journal.run(next).is_none()
+        })
     }
 
     pub(crate) fn on_batch_read(
@@ -162,6 +201,19 @@ impl Storage<'_> {
         result: ReadResult,
         repairs: &impl RepairStatus,
     ) {
+        if self.add_to_batch(slot, result, self.batch_end(slot), repairs) {
+            self.extend_batch(slot, repairs);
+        }
+    }
+
+    /// Returns whether the batch needs further blocks, up to `end`.
+    fn add_to_batch(
+        &mut self,
+        slot: Slot,
+        result: ReadResult,
+        end: Index,
+        repairs: &impl RepairStatus,
+    ) -> bool {
         let lost = match result {
             ReadResult::Corrupt(corruption) => Some(corruption.index),
             _ => None,
@@ -187,20 +239,20 @@ impl Storage<'_> {
                 self.storage.writers[slot].stage = Stage::Idle;
                 self.storage.writers[slot].lost_until = Some(self.cx.now.after(FULL_PAUSE));
                 self.storage.queue.end();
-                return;
+                return false;
             }
         };
         batch.size += slices.iter().map(Bytes::len).sum::<usize>();
         batch.slices.extend(slices);
         batch.through = last;
-        let is_small = batch.size < self.cx.shape.batch_size(group.log()) / 2;
+        let is_small = batch.size < batch.size_max / 2;
         self.storage.writers[slot].lost_until = None;
-        if is_small && last < self.batch_end(slot) {
-            self.extend_batch(slot, last.next(), repairs);
-        } else {
+        let continues = is_small && last < end && !self.needs_next_file(slot, last);
+        if !continues {
             self.storage.queue.end();
             self.place_batch(slot);
         }
+        continues
     }
 
     /// Appends the batch to the active segment, or seals that and starts a new one.
@@ -393,6 +445,7 @@ impl Storage<'_> {
         self.storage.shortage = None;
         let slot = self.storage.queue.take_write(write);
         self.replicas.groups.wake(slot);
+        let is_link = self.storage.writers[slot].linking().is_some();
         let stage = &mut self.storage.writers[slot].stage;
         match std::mem::replace(stage, Stage::Idle) {
             Stage::Sealing { footer, next } => {
@@ -403,7 +456,15 @@ impl Storage<'_> {
                     None => {}
                 }
             }
-            Stage::Writing { plan, .. } => *stage = Stage::Stored(plan),
+            Stage::Writing { plan, write } => {
+                *stage = Stage::Stored(plan);
+                let size = match is_link {
+                    true => self.cx.shape.segment_write_size,
+                    false => write.buffer.len(),
+                };
+                (self.storage.queue)
+                    .on_written(size as u64 + self.cx.shape.segment_write_size_min());
+            }
             _ => unreachable!("the stage has a write"),
         }
     }

@@ -47,6 +47,7 @@ pub(super) enum Content {
 pub(super) struct Batch {
     pub(super) slices: Vec<Bytes>,
     pub(super) size: usize,
+    pub(super) size_max: usize,
     pub(super) through: Index,
     /// The first block that was replaced by filler.
     pub(super) lost: Option<Index>,

@@ -1,11 +1,11 @@
 //! Schedules reads of old blocks for peers: catch-up chunks and replies to block requests.
 //!
-//! One chunk is read at a time, so at most one is ahead of an append's write. `pace` limits their rate.
+//! One chunk is read at a time, so at most one is ahead of an append's write. `allowance` limits their rate.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::Transfer;
-use super::pace::Pace;
+use super::allowance::Allowance;
 use crate::bugs::{self, Bug};
 use crate::frame::Lane;
 use crate::id::{Index, Nanos, NodeId};
@@ -78,7 +78,9 @@ pub(super) struct Chunks {
     sent: Vec<Sent>,
     /// Peers whose report of partial blocks is awaited, with the deadline.
     reconnected: Vec<(NodeId, Nanos)>,
-    pub(super) pace: Pace,
+    allowance: Allowance,
+    /// The end of the pace's current interval.
+    interval_end: Nanos,
     /// For each copy, by log and peer: the size up to which the log's growth is credited.
     credited: BTreeMap<(Slot, Option<NodeId>), u64>,
     /// A chunk has been sent in the pace's current interval.
@@ -93,7 +95,8 @@ impl Chunks {
             reading: None,
             sent: Vec::new(),
             reconnected: Vec::new(),
-            pace: Pace::new(now),
+            allowance: Allowance::default(),
+            interval_end: now,
             credited: BTreeMap::new(),
             has_sent: false,
             yields_since: None,
@@ -110,7 +113,8 @@ impl Chunks {
     fn credit_growth(&mut self, chunk: &Chunk, group: &Group) {
         let size = group.tail().total_size();
         if let Some(before) = self.credited.insert((chunk.slot(), chunk.peer()), size) {
-            self.pace.earn(size.saturating_sub(before), chunk.is_move());
+            self.allowance
+                .earn(size.saturating_sub(before), chunk.is_move());
         }
     }
 
@@ -131,15 +135,15 @@ impl Chunks {
             return None;
         }
         let yielded = self.yields_since.map(|since| since.after(YIELD_MAX));
-        let due = self.pace.due().max(yielded.unwrap_or(Nanos(0)));
+        let due = self.allowance.due().max(yielded.unwrap_or(Nanos(0)));
         if self.waiting.iter().any(|chunk| self.is_free(chunk)) {
             return Some(due);
         }
         // All chunks wait for their peers, for a timeout, or for the operator's limit.
         let lost = self.sent.iter().map(|sent| sent.at.after(LOST_AFTER));
         let reconnected = self.reconnected.iter().map(|(_, until)| *until);
-        lost.chain(reconnected.filter(|until| self.pace.now() < *until))
-            .chain(self.pace.moves_due())
+        lost.chain(reconnected.filter(|until| self.allowance.now() < *until))
+            .chain(self.allowance.moves_due())
             .min()
     }
 
@@ -150,13 +154,14 @@ impl Chunks {
 
     fn awaits_report(&self, peer: NodeId) -> bool {
         let mut reconnected = self.reconnected.iter();
-        reconnected.any(|(reconnected, until)| *reconnected == peer && self.pace.now() < *until)
+        reconnected
+            .any(|(reconnected, until)| *reconnected == peer && self.allowance.now() < *until)
     }
 
     /// Whether the peer is ready for the chunk, and the operator's limit allows it.
     fn is_free(&self, chunk: &Chunk) -> bool {
         match chunk {
-            _ if chunk.is_move() && self.pace.moves_due().is_some() => false,
+            _ if chunk.is_move() && self.allowance.moves_due().is_some() => false,
             Chunk::Peer { peer, .. } => {
                 self.sent_size(*peer) < CATCH_UP_WINDOW_SIZE && !self.awaits_report(*peer)
             }
@@ -210,23 +215,28 @@ impl Transfer<'_> {
         let chunks = &mut self.transfer.chunks;
         let chunk = chunks.reading.take().expect("a chunk is being read");
         chunks.credit_growth(&chunk, &self.replicas.groups[chunk.slot()]);
-        chunks.pace.spend(size, chunk.is_move());
+        chunks.allowance.spend(size, chunk.is_move());
         chunks.has_sent = true;
     }
 
     fn advance_pace(&mut self) {
         let (chunks, topology) = (&mut self.transfer.chunks, &self.cx.topology);
         let share = |limit: u64| (limit / u64::from(topology.shard_count)).max(1);
-        let is_writing = self.replicas.journal.is_writing();
+        let pace = &mut self.cx.pace;
+        if chunks.reading.is_some() || !chunks.waiting.is_empty() {
+            pace.on_work();
+        }
         let move_rate = topology.move_rate_limit.map(share);
-        chunks.pace.advance(self.cx.now, is_writing, move_rate);
-        if !chunks.pace.is_interval_over() {
+        chunks
+            .allowance
+            .advance(self.cx.now, pace.limit(), move_rate);
+        if std::mem::replace(&mut chunks.interval_end, pace.interval_end()) == pace.interval_end() {
             return;
         }
         let is_copying = std::mem::take(&mut chunks.has_sent)
             || chunks.reading.is_some()
             || !chunks.waiting.is_empty();
-        chunks.pace.end_interval(is_copying);
+        chunks.allowance.end_interval(is_copying);
         if !is_copying {
             chunks.credited.clear();
         }
@@ -248,10 +258,10 @@ impl Transfer<'_> {
         });
         self.advance_pace();
         let chunks = &mut self.transfer.chunks;
-        if chunks.reading.is_some() || chunks.waiting.is_empty() || now < chunks.pace.due() {
+        if chunks.reading.is_some() || chunks.waiting.is_empty() || now < chunks.allowance.due() {
             return false;
         }
-        let yields = self.reader.is_reading() && !chunks.pace.is_behind();
+        let yields = self.reader.is_reading() && !chunks.allowance.is_behind();
         if yields && now < chunks.yields_since.get_or_insert(now).after(YIELD_MAX) {
             return false;
         }
@@ -264,8 +274,8 @@ impl Transfer<'_> {
     }
 
     fn read_chunk(&mut self, chunk: Chunk) {
-        let pace = &self.transfer.chunks.pace;
-        let size_max = pace.chunk_size(chunk.is_move(), self.cx.shape.catch_up_size);
+        let allowance = &self.transfer.chunks.allowance;
+        let size_max = allowance.chunk_size(chunk.is_move(), self.cx.shape.catch_up_size);
         let (slot, first, last, purpose) = match chunk {
             Chunk::Peer {
                 slot, peer, next, ..
@@ -347,8 +357,8 @@ mod tests {
     #[test]
     fn the_limit_holds_back_moves_but_not_voters() {
         let mut chunks = Chunks::new(Nanos(0));
-        chunks.pace.advance(Nanos(0), false, Some(1_000));
-        chunks.pace.spend(500, true);
+        chunks.allowance.advance(Nanos(0), None, Some(1_000));
+        chunks.allowance.spend(500, true);
         chunks.waiting.push_back(Chunk::Peer {
             slot: Slot::at(0),
             peer: NodeId(3),
@@ -377,7 +387,7 @@ mod tests {
         // The wait times out.
         chunks.waiting.push_back(wanted(PEER));
         chunks.on_connected(Nanos(0), PEER, round_trip);
-        chunks.pace.advance(until, false, None);
+        chunks.allowance.advance(until, None, None);
         assert!(chunks.take().is_some());
     }
 

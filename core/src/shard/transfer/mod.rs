@@ -2,10 +2,10 @@
 //!
 //! Fetched blocks are validated against their checksum chain before they are reported.
 
+mod allowance;
 mod chunks;
 mod fetch;
 mod fragments;
-mod pace;
 mod serve;
 mod snapshot;
 mod timeout;
@@ -57,11 +57,6 @@ impl TransferState {
 
     pub(super) fn on_connected(&mut self, now: Nanos, peer: NodeId, round_trip: Nanos) {
         self.chunks.on_connected(now, peer, round_trip);
-    }
-
-    /// A journal write has completed after `span`.
-    pub(super) fn on_journal_write(&mut self, now: Nanos, span: Nanos) {
-        self.chunks.pace.on_journal_write(now, span);
     }
 
     /// A peer has reported the partial blocks that it holds.

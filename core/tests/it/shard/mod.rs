@@ -3,8 +3,8 @@
 mod catch_up_follower;
 mod catch_up_leader;
 mod catch_up_reads;
-mod cluster_state;
 mod clocks;
+mod cluster_state;
 mod disk_stall;
 mod divergence;
 mod fencing;
@@ -23,6 +23,7 @@ mod lost_last_block;
 mod members;
 mod move_pace;
 mod overlap;
+mod overload;
 mod producer_eviction;
 mod quiescence;
 mod read_ahead;

@@ -96,8 +96,21 @@ pub struct Node {
     pub scrub: Option<Scrub>,
     /// Append latency by stage; stages without samples are omitted.
     pub stages: BTreeMap<&'static str, StageSpan>,
+    /// By cause; causes that have not occurred are omitted.
+    pub backpressure: BTreeMap<&'static str, Backpressure>,
     pub alarms: Vec<String>,
     pub gossip: gossip::NodeGossip,
+}
+
+/// How a node has slowed its producers for one cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Backpressure {
+    /// Delayed or refused since the node started.
+    pub appends: u64,
+    /// The time in which any was, summed over the shards.
+    pub total_ms: u64,
+    /// Its share of the last 10 to 20 s, on the worst shard.
+    pub recent_percent: u64,
 }
 
 /// Latency of one stage of the sampled appends.

@@ -25,7 +25,7 @@ const DESCRIPTOR_COUNT: u64 = (CLIENT_COUNT_MAX + STRANGER_COUNT_MAX) as u64 + 5
 const DESCRIPTOR_COUNT_MIN: u64 = 256;
 
 /// Write buffers that one shard registers with io_uring; they count as locked memory.
-const REGISTERED_SIZE: u64 = 70 << 20;
+const REGISTERED_SIZE: u64 = 148 << 20;
 
 /// Clocks that are read without entering the kernel.
 const VDSO_CLOCKS: [&str; 4] = [
@@ -319,7 +319,7 @@ mod tests {
             states(memlock.map(|(limit, swap)| assess_memlock(limit, swap, false))),
             [Ok, Ok, Warn]
         );
-        let limits = [None, Some(70 << 20), Some(8 << 20)];
+        let limits = [None, Some(148 << 20), Some(8 << 20)];
         assert_eq!(
             states(limits.map(|limit| assess_memlock(limit, false, true))),
             [Ok, Ok, Warn]

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, HashMap};
 
 use ringwood_core::frame::client::{ReplicaStatus, Status};
 use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
+use ringwood_core::shard::observe::Cause;
 use ringwood_net::client::{LogReports, ReplicaReports};
 
+use super::Backpressure;
 use super::{Answer, Log, Node, Replica, Role, Scrub, StageSpan, gossip};
 use crate::cli::output::Wide;
 
@@ -79,6 +81,7 @@ fn node(answer: &Answer, index: &Index<'_>) -> Node {
             damage_healed: status.damage_healed,
         }),
         stages: status.map(stages).unwrap_or_default(),
+        backpressure: status.map(backpressure).unwrap_or_default(),
         alarms: status.map_or(Vec::new(), |s| {
             s.alarms.iter().map(|alarm| text(alarm)).collect()
         }),
@@ -87,6 +90,19 @@ fn node(answer: &Answer, index: &Index<'_>) -> Node {
         node.set_storage(&text(&status.storage));
     }
     node
+}
+
+fn backpressure(status: &Status) -> BTreeMap<&'static str, Backpressure> {
+    let seen = Cause::ALL.into_iter().filter_map(|cause| {
+        let it = status.stages.iter().find(|it| it.stage == cause as u8)?;
+        let totals = Backpressure {
+            appends: it.count,
+            total_ms: it.sum_ns / 1_000_000,
+            recent_percent: it.p50_ns / 10_000_000,
+        };
+        Some((cause.word(), totals))
+    });
+    seen.collect()
 }
 
 fn stages(status: &Status) -> BTreeMap<&'static str, StageSpan> {

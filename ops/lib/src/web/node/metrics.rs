@@ -17,7 +17,9 @@ use prometheus_client::registry::Registry;
 use ringwood_core::catalog::Expiries;
 use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
 use ringwood_core::gossip::State;
+use ringwood_core::id::Nanos;
 use ringwood_core::id::NodeId;
+use ringwood_core::shard::observe::Cause;
 use ringwood_core::shard::observe::{ElectionCause, Histogram, Observation, PeerObservation};
 use ringwood_core::topology::CATALOG;
 use ringwood_kafka::Counters;
@@ -226,6 +228,12 @@ impl Scrape {
         logs.truncate(LOG_COUNT_MAX);
         out.gauges("log_size_bytes", "Untrimmed records of the node's replica, for its largest logs.", "log", logs)?;
         out.gauge("journal_available_bytes", "Free space in the fullest shard's journal.", least(|it| it.journal_free_bytes))?;
+        out.gauge("journal_backlog_bytes", "Committed bytes that are not in segments yet.", self.sum(|it| it.unsegmented_bytes))?;
+        out.counter("journal_read_bytes", "Bytes read from the journals, because they had left the write cache.", self.sum(|it| it.counters.journal_read_bytes))?;
+        let times = Cause::ALL.map(|cause| (cause.word(), seconds(Nanos(self.sum(|it| it.backpressure.of(cause).1.0)))));
+        out.counters("backpressure_seconds", "Time in which appends were delayed or refused, summed over the shards.", "cause", times)?;
+        let counts = Cause::ALL.map(|cause| (cause.word(), self.sum(|it| it.backpressure.of(cause).0)));
+        out.counters("backpressure_appends", "Appends that were delayed or refused.", "cause", counts)?;
         out.counter("journal_writes", "Durable journal writes.", self.sum(|it| it.counters.journal_writes))?;
         out.counter("journal_written_bytes", "Bytes written to the journals.", self.sum(|it| it.counters.journal_bytes))?;
         out.counter("scrub_passes", "Scrub passes that every shard has completed.", least(|it| it.scrub_passes))?;
@@ -413,6 +421,8 @@ mod tests {
             log_sizes: Vec::new(),
             catalog_has_leader: Some(true),
             journal_free_bytes: 0,
+            unsegmented_bytes: 0,
+            backpressure: Default::default(),
             is_disk_full: false,
             scrub_passes: 0,
             corruptions_found: 0,
