@@ -166,6 +166,17 @@ impl Clocks {
         }
     }
 
+    /// The seconds to add to `own` if it is wrong. A single peer cannot show that.
+    #[must_use]
+    pub fn correction(&self, now: Nanos, own: u64) -> i64 {
+        let heard = self.0.keys().filter_map(|it| self.range(now, *it));
+        let offset = self.offset(now, own);
+        match heard.count() >= 2 && offset.unsigned_abs() >= SKEW_MAX_MS {
+            true => -(offset / 1000),
+            false => 0,
+        }
+    }
+
     /// The milliseconds by which `own` is ahead of most peers' clocks; negative if it is behind.
     pub(crate) fn offset(&self, now: Nanos, own: u64) -> i64 {
         let ranges = self.0.keys().filter_map(|it| self.range(now, *it));

@@ -1,5 +1,6 @@
 //! The system clocks and the kernel's random generator. `ringwood_core` gets both as arguments.
 
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::SystemTime;
 
 use ringwood_core::id::{Nanos, UnixSeconds};
@@ -22,6 +23,24 @@ pub fn now() -> Nanos {
 #[must_use]
 pub fn date() -> UnixSeconds {
     UnixSeconds(date_millis() / 1000)
+}
+
+/// Seconds to add to the wall clock. All nodes of a process share that clock.
+static CORRECTION: AtomicI64 = AtomicI64::new(0);
+
+/// The date by which certificates are checked: that of a node's peers, if they show its own to be wrong.
+#[doc(hidden)]
+#[must_use]
+pub fn agreed_date() -> UnixSeconds {
+    UnixSeconds(
+        date()
+            .0
+            .saturating_add_signed(CORRECTION.load(Ordering::Relaxed)),
+    )
+}
+
+pub(crate) fn set_correction(seconds: i64) {
+    CORRECTION.store(seconds, Ordering::Relaxed);
 }
 
 pub(crate) fn date_millis() -> u64 {

@@ -91,7 +91,7 @@ impl Shard {
                 }
             }
             Input::Loaded { load, bytes } => self.reader().on_loaded(load, &ReadBuffer::of(bytes)),
-            Input::Date(date) => (self.cx.date, self.cx.dated_at) = (date, self.cx.now),
+            Input::Date(date) => self.cx.set_date(date),
             Input::Stop => {
                 self.shutdown = self.shutdown.max(Shutdown::Draining);
                 self.requests.stop();

@@ -216,7 +216,7 @@ impl Login {
                 (broker.counters.expired_sessions).fetch_add(1, Ordering::Relaxed);
                 "its token has expired, and it did not log in again"
             }
-            Ok(_) if matches!(&self.proof, Proof::Certificate(it) if it.has_lapsed(clock::date())) => {
+            Ok(_) if matches!(&self.proof, Proof::Certificate(it) if it.has_lapsed(clock::agreed_date())) => {
                 "its certificate has expired"
             }
             Ok((user, _)) if user.has_rights() => return Some(user),

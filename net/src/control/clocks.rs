@@ -25,7 +25,9 @@ impl NodeClocks {
     }
 
     pub(super) fn merge(&self, clocks: Clocks) {
-        lock(&self.peers).merge(clocks);
+        let mut peers = lock(&self.peers);
+        peers.merge(clocks);
+        clock::set_correction(peers.correction(clock::now(), clock::date_millis()));
     }
 
     /// `None` while too few of the voters have reported.

@@ -46,7 +46,7 @@ impl EventLoop {
     }
 
     pub(super) fn end_expired(&mut self, now: Nanos) {
-        let date = clock::date();
+        let date = clock::agreed_date();
         for id in self.connections.certified(|it| it.has_lapsed(date)) {
             self.end_connection(now, id);
         }

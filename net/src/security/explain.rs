@@ -53,7 +53,7 @@ pub(super) fn failure(error: &Error, own: &str, remote: &str) -> String {
             format!("{remote} certificate {}", certificate_problem(error))
         }
         Error::AlertReceived(Alert::CertificateExpired) => {
-            refused("it has expired, or is not valid yet; renew it")
+            refused("it has expired, or is not valid yet; renew it, or check the clocks")
         }
         Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError) => {
             refused("it was not issued by a trusted CA; use certificates from the cluster's CA")

@@ -10,13 +10,13 @@ use ringwood_core::catalog::Expiries;
 use ringwood_core::catalog::access::Principal;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, ClientConfig, ClientConnection, Error, RootCertStore, ServerConfig};
 
 use super::session::{Expected, Revoked};
-use super::verifier::NodeVerifier;
+use super::verifier::{AgreedTime, NodeVerifier};
 use super::{NODE_UNIT, Session, certificate, explain, pem};
 use crate::threading::lock;
 
@@ -268,7 +268,7 @@ impl Loaded {
             algorithms: provider.signature_verification_algorithms,
             checks_host: !is_node,
         };
-        let now = UnixTime::now();
+        let now = AgreedTime::now();
         let as_caller = callers
             .verify_client_cert(leaf, intermediates, now)
             .map(drop)
@@ -298,17 +298,18 @@ impl Loaded {
         expiries.own.id = Some(own.id);
 
         let [server, listener] = [callers, optional_callers].map(|callers| {
-            let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-                .with_safe_default_protocol_versions()
-                .expect("the provider supports them")
-                .with_client_cert_verifier(callers)
-                .with_cert_resolver(key.clone());
+            let mut server =
+                ServerConfig::builder_with_details(Arc::clone(&provider), Arc::new(AgreedTime))
+                    .with_safe_default_protocol_versions()
+                    .expect("the provider supports them")
+                    .with_client_cert_verifier(callers)
+                    .with_cert_resolver(key.clone());
             // A resumed session would skip the check of the client's certificate.
             server.session_storage = Arc::new(NoServerSessionStorage {});
             server.send_tls13_tickets = 0;
             Arc::new(server)
         });
-        let mut client = ClientConfig::builder_with_provider(provider)
+        let mut client = ClientConfig::builder_with_details(provider, Arc::new(AgreedTime))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("the provider supports it")
             .dangerous()

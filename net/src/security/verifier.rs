@@ -1,6 +1,7 @@
 //! Verifies that the called end of a connection is a node of the cluster.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringwood_core::catalog::access::Principal;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -8,9 +9,11 @@ use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_na
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
+use rustls::time_provider::TimeProvider;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use super::certificate;
+use crate::clock;
 
 #[derive(Debug)]
 pub(super) struct NodeVerifier {
@@ -66,5 +69,21 @@ impl ServerCertVerifier for NodeVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
+    }
+}
+
+/// Gives rustls the [agreed date](clock::agreed_date).
+#[derive(Debug)]
+pub(super) struct AgreedTime;
+
+impl AgreedTime {
+    pub(super) fn now() -> UnixTime {
+        UnixTime::since_unix_epoch(Duration::from_secs(clock::agreed_date().0))
+    }
+}
+
+impl TimeProvider for AgreedTime {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(Self::now())
     }
 }

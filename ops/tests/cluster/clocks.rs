@@ -24,23 +24,43 @@ fn await_expiry(fleet: &Fleet) {
     fleet.await_records("brief", "");
 }
 
-#[test]
-fn a_leader_whose_clock_was_behind_keeps_records_tombstones_and_objects() {
-    let (mut fleet, http) = (Fleet::init(3, "--logs first"), unused_address());
+/// Starts n3, whose clock is behind by as many days as the file `days-behind` has bytes.
+fn serve_with_own_clock(fleet: &mut Fleet, args: &str) {
     let library = fleet.dir("clocks.so");
     let flags = ["-shared", "-fPIC", "-xc", "-", "-o"];
     succeed(
         Command::new("cc").args(flags).arg(&library),
         include_str!("clocks.c"),
     );
-    fleet.serve("n1", "--no-balance");
-    fleet.serve("n2", "--no-balance");
     skip_journal_fill(&fleet.dir("n3"));
-    let mut serve = fleet.command(&format!("serve n3 --spin never --no-balance --http {http}"));
+    let mut serve = fleet.command(&format!("serve n3 --spin never --no-balance {args}"));
     fleet
         .running
         .insert("n3".into(), start(serve.env("LD_PRELOAD", library)));
     fleet.await_health();
+}
+
+#[test]
+fn a_leader_whose_clock_is_outside_the_certificates_validity_keeps_serving() {
+    let mut fleet = crate::security::secure_fleet(3, "--logs first", "--no-balance");
+    fleet.kill("n3");
+    serve_with_own_clock(&mut fleet, "--tls-cert certs/n3.crt");
+    lead(&fleet, &["first"]);
+    std::fs::write(fleet.dir("days-behind"), [0; 60]).unwrap();
+    eventually("status names the cause", || {
+        String::from_utf8_lossy(&feed(&mut fleet.command("status"), b"").stdout)
+            .contains("60 days behind")
+    });
+    fleet.feed("append first", "1\n");
+    assert_eq!(fleet.run("read first"), "1\n");
+}
+
+#[test]
+fn a_leader_whose_clock_was_behind_keeps_records_tombstones_and_objects() {
+    let (mut fleet, http) = (Fleet::init(3, "--logs first"), unused_address());
+    fleet.serve("n1", "--no-balance");
+    fleet.serve("n2", "--no-balance");
+    serve_with_own_clock(&mut fleet, &format!("--http {http}"));
     std::fs::create_dir(fleet.dir("archive")).unwrap();
     fleet.set_archive(fleet.dir("archive").display());
     fleet.change("log create brief --retain-for 1s");

@@ -27,6 +27,9 @@ pub(crate) struct Context {
     pub(crate) date: UnixSeconds,
     /// When that input came.
     pub(crate) dated_at: Nanos,
+    /// That date, or the peers' if they show it to be wrong. Segments are dated by the later of the two, and
+    /// expire by the earlier, because a replica may become its log's only one.
+    pub(crate) agreed_date: UnixSeconds,
     /// The peers' wall clocks.
     pub(crate) clocks: Clocks,
     /// When the next turn is due.
@@ -53,6 +56,7 @@ impl Context {
             now,
             date: UnixSeconds(0),
             dated_at: now,
+            agreed_date: UnixSeconds(0),
             clocks: Clocks::default(),
             deadline: now,
             read_lease: Nanos(0),
@@ -64,6 +68,14 @@ impl Context {
             elections: Elections::new(),
             peer_fault_count: 0,
         }
+    }
+
+    pub(crate) fn set_date(&mut self, date: UnixSeconds) {
+        (self.date, self.dated_at) = (date, self.now);
+        let correction = self
+            .time()
+            .map_or(0, |own| self.clocks.correction(self.now, own));
+        self.agreed_date = UnixSeconds(date.0.saturating_add_signed(correction));
     }
 
     /// This node's wall clock in milliseconds. It lags by less than a second.

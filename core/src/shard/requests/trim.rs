@@ -244,7 +244,9 @@ impl Requests<'_> {
                 bytes: None,
                 ..limits
             };
-            let dated = group.segments().kept_from(&by_age, self.cx.date);
+            let dated = group
+                .segments()
+                .kept_from(&by_age, self.cx.date.min(self.cx.agreed_date));
             let is_own_limit = !is_local && group.log().retention.is_none();
             let age = Nanos(seconds.saturating_mul(NANOS_PER_SECOND));
             let granule = group.log().granularity.millis.map_or(u64::MAX, |millis| {

@@ -116,3 +116,17 @@ fn reports_that_waited_for_a_frozen_node_do_not_count() {
     }
     assert_eq!(dates(&mut cluster, 0).0, None);
 }
+
+#[test]
+fn a_replica_whose_clock_is_or_was_wrong_can_become_the_only_one() {
+    for (before, after) in [(-MONTH, 0), (0, MONTH)] {
+        let (mut cluster, leader) = cluster();
+        cluster.run(2_000);
+        cluster.nodes[leader].clock_error = Some(before);
+        cluster.fill(GROUP, 0..70);
+        cluster.nodes[leader].clock_error = Some(after);
+        cluster.retarget(GROUP, &[leader]);
+        cluster.settle();
+        assert_eq!(start_after(&mut cluster, 5), 0, "{before}, then {after}");
+    }
+}

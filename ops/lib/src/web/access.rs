@@ -105,7 +105,9 @@ async fn check(
 fn refuse_outdated(security: &Security, certificate: Certificate) -> Option<Response> {
     let cause = match security.policy().is_revoked(certificate.id) {
         true => certificate.id.refusal(),
-        false if certificate.has_lapsed(clock::date()) => "the certificate has expired".into(),
+        false if certificate.has_lapsed(clock::agreed_date()) => {
+            "the certificate has expired".into()
+        }
         false => return None,
     };
     Some(
