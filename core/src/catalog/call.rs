@@ -112,8 +112,6 @@ pub enum Local {
     Compare { revision: u64, address: String },
     /// `()`, once the node's shards have applied this revision.
     AwaitRevision(u64),
-    /// `()`, once the node enforces the rights of this revision, stored or not. Release 0.1.3 refuses it.
-    AwaitAccess(u64),
     /// `()`, once the node has a catalog.
     EnableCatalog,
     /// [`Level`]: the highest for which the node's directory is marked, after marking it for this one.

@@ -103,7 +103,7 @@ impl Control {
     }
 
     /// Like [`propagate`](Self::propagate). Returns the names of the nodes that have not confirmed that they
-    /// enforce this node's grants.
+    /// have stored this node's grants. One that only enforces them would forget them in a restart.
     pub(super) async fn confirm_access(&self) -> Vec<String> {
         let missing = RefCell::new(BTreeSet::from_iter(self.all_nodes()));
         let ask = |nodes| {
@@ -112,16 +112,12 @@ impl Control {
                     missing.borrow_mut().remove(&node);
                 }
             };
-            self.ask_each(nodes, Local::AwaitAccess(self.revision()), on_answer)
+            self.ask_each(nodes, Local::AwaitRevision(self.revision()), on_answer)
         };
         let (alive, suspect) = self.alive_and_suspect();
-        let (stored, ..) = tokio::join!(
-            self.propagate(),
-            ask(alive),
-            timeout(SUSPECT_WAIT, ask(suspect))
-        );
+        let _ = tokio::join!(ask(alive), timeout(SUSPECT_WAIT, ask(suspect)));
         let catalog = self.catalog();
-        let missing = missing.take().into_iter().filter(|it| !stored.contains(it));
+        let missing = missing.take().into_iter();
         let names = missing.map(|it| catalog.topology().name_of(it).to_owned());
         Vec::from_iter(BTreeSet::from_iter(names))
     }

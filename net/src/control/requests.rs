@@ -10,7 +10,6 @@ use ringwood_core::catalog::access::{Need, Principal, Resource, Right, UserReply
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Operation, OperationState, Overview, Refusal};
 use ringwood_core::frame::v2::{CALL_REPLY_SIZE_MAX, Call, CallReply, Message};
-use ringwood_core::id::NodeId;
 use ringwood_core::lease::{LeaseInfo, Until};
 use ringwood_core::topology::{CATALOG, Level};
 use serde::Serialize;
@@ -299,11 +298,6 @@ impl Control {
                 self.within(self.until(|| self.applied_revision() >= revision))
                     .await?
             }
-            Local::AwaitAccess(revision) => {
-                self.within(self.until(|| self.revision() >= revision))
-                    .await?;
-                self.within(self.setup.shards.await_access()).await?;
-            }
             Local::EnableCatalog => {
                 self.follower.borrow_mut().enable();
                 self.notify();
@@ -359,18 +353,14 @@ impl Control {
     }
 
     /// Waits briefly until the live nodes use this node's revision, so that the caller's next command
-    /// sees the change whichever node it reaches. Returns those that do.
-    pub(super) async fn propagate(&self) -> Vec<NodeId> {
+    /// sees the change whichever node it reaches.
+    pub(super) async fn propagate(&self) {
         let (mut nodes, _) = self.alive_and_suspect();
         if nodes.len() > PARALLEL_COUNT_MAX {
             nodes = vec![self.me()];
         }
-        let answers = self
-            .ask_all::<()>(nodes, Local::AwaitRevision(self.revision()))
+        self.ask_all::<()>(nodes, Local::AwaitRevision(self.revision()))
             .await;
-        (answers.into_iter())
-            .filter_map(|(node, answer)| answer.ok().map(|_| node))
-            .collect()
     }
 
     async fn operation(&self, id: u64) -> Result<Operation, CallError> {

@@ -127,7 +127,6 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             | Local::Elections
             | Local::Compare { .. }
             | Local::AwaitRevision(_)
-            | Local::AwaitAccess(_)
             | Local::EnableCatalog
             | Local::ProbeArchive(..)
             | Local::MarkLevel(_)

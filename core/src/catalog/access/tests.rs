@@ -404,7 +404,6 @@ fn every_catalog_request_has_a_rule_for_every_role() {
             "node",
         ),
         (json!({"await_revision": 1}), "node"),
-        (json!({"await_access": 1}), "node"),
         (json!("enable_catalog"), "node"),
         (json!({"mark_level": 2}), "node"),
         (json!("balance_leaders"), "node"),

@@ -311,7 +311,7 @@ impl Flags {
 fn warn_of_unconfirmed(nodes: &[String]) {
     if !nodes.is_empty() {
         output::message(format!(
-            "warning: not confirmed by {}; until such a node reaches the others, it can serve its older records under the old rights",
+            "warning: not confirmed by {}; until such a node has stored the change, it can serve its older records under the old rights",
             nodes.join(", ")
         ));
     }

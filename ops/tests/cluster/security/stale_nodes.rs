@@ -83,7 +83,8 @@ fn a_revocation_stops_a_waiting_fetch_and_needs_no_disk() {
     succeed(command("mkfifo", "").arg(catalog), "");
     let deleted = fleet.json("user delete carol --yes");
     fleet.fails(8, "read a --tls-cert certs/carol.crt", "carol");
-    assert_eq!(deleted["unconfirmed_nodes"], json!([]));
+    // The node would forget the change in a restart.
+    assert_eq!(deleted["unconfirmed_nodes"], json!(["n1"]));
 }
 
 #[test]
