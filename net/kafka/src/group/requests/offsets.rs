@@ -95,9 +95,12 @@ impl Broker {
         });
         commits.retain(|partition, it| {
             let first_epoch = topology.logs.get(&it.log).map_or(0, |log| log.first_epoch);
+            // A late commit of records from before a restore is cut like an earlier one.
+            let epoch = it.leader_epoch.filter(|it| *it >= lowest_epoch);
+            it.restore_epoch = it.restore_epoch.min(epoch.unwrap_or(i32::MAX));
             if first_epoch == 0 || it.offset <= 0 {
                 return true;
-            } else if let Some(epoch) = it.leader_epoch.filter(|it| *it >= lowest_epoch) {
+            } else if let Some(epoch) = epoch {
                 return epoch >= first_epoch;
             }
             let topic = self.client.log_id(&log_name(&partition.topic, 0));
