@@ -305,7 +305,19 @@ impl Planner<'_> {
                 None => retention.push((limits, vec![*group])),
             }
         }
-        if retention.iter().any(|it| it.0 != Retention::default()) {
+        let is_limited = retention.iter().any(|it| it.0 != Retention::default());
+        if names.iter().any(|it| it == KAFKA_GROUPS_LOG)
+            && (is_limited || options.compaction.is_on())
+        {
+            return Err(Refusal::new(
+                Check::Invalid,
+                format!(
+                    "retention or compaction of {KAFKA_GROUPS_LOG} would lose offsets and transactions"
+                ),
+                "leave that log to the coordinator, which trims it",
+            ));
+        }
+        if is_limited {
             self.step("change the retention limits, and delete the records beyond them");
         } else if !retention.is_empty() {
             self.step("remove the retention limits");

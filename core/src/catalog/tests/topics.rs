@@ -262,3 +262,11 @@ fn golden_entries_of_level_4_give_the_documented_fields() {
         assert!(state.contains(field), "{field} in {state}");
     }
 }
+
+#[test]
+fn the_log_of_groups_takes_no_retention_limit() {
+    let (mut catalog, names) = (at_level(Level::V2), vec![KAFKA_GROUPS_LOG.to_owned()]);
+    change(&mut catalog, &create(names.clone())).unwrap();
+    let alter = Change::AlterLogs(names, LogOptions::default().retain_size(Some(1 << 30)));
+    assert_refused(plan(&catalog, &alter), Check::Invalid, "would lose offsets");
+}
