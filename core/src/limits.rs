@@ -171,8 +171,7 @@ pub const FETCH_WAITING_MAX: usize = 4096;
 /// Concurrent disk reads per shard. Beyond this, clients are told to retry.
 pub const LOAD_COUNT_MAX: usize = 256;
 
-/// Sequential readers that take turns with one disk read while the journal is busy. More readers get more
-/// reads at a time.
+/// Unused: the number of concurrent reads for sequential readers follows the latency of the journal.
 pub const AHEAD_STREAM_COUNT_MAX: usize = 4;
 
 /// Bytes of one chunk for a peer that catches up: large enough to be sequential for the disk, small

@@ -1,7 +1,7 @@
 """Measures the sustained append rate of three Ringwood nodes, on one log and on many.
 
 Each run has a new cluster. Several binaries take turns, and the first one makes the load for all. The disk's ceiling
-is measured before each run, with durable 1 MiB writes by three writers.
+is measured before each run, with durable 2 MiB writes, two at a time for each node.
 """
 
 import argparse
@@ -12,7 +12,7 @@ import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from statistics import median
 
@@ -28,27 +28,31 @@ LOADS = {
     "large": "--closed --concurrency 1024 --payload 16KiB",
     "moderate": "--rate 80000",
 }
-MIB = 1 << 20
-PROBE_MIB = 64
 NODE_COUNT = 3
+WRITER_COUNT = 2 * NODE_COUNT
+WRITE_SIZE = 2 << 20
+WRITE_COUNT = 16
 
 
 def overwrite(path: Path) -> None:
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_DIRECT | os.O_DSYNC)
-    with open(descriptor, "wb", buffering=0) as file, mmap.mmap(-1, MIB) as aligned:
-        aligned.write(os.urandom(MIB))
-        for _ in range(PROBE_MIB):
+    with open(descriptor, "wb", buffering=0) as file, mmap.mmap(-1, WRITE_SIZE, mmap.MAP_PRIVATE) as aligned:
+        # Nodes write from huge pages too, which makes for larger requests.
+        with suppress(OSError):
+            aligned.madvise(mmap.MADV_HUGEPAGE)
+        aligned.write(b"x" * WRITE_SIZE)
+        for _ in range(WRITE_COUNT):
             file.write(aligned)
 
 
 def disk_ceiling(home: Path) -> float:
     """Bytes per second. The first pass only allocates the files."""
-    paths, times = [home / f"probe-{it}" for it in range(NODE_COUNT)], []
-    with ThreadPoolExecutor(NODE_COUNT) as pool:
+    paths, times = [home / f"probe-{it}" for it in range(WRITER_COUNT)], []
+    with ThreadPoolExecutor(WRITER_COUNT) as pool:
         for _ in range(4):
             list(pool.map(overwrite, paths))
             times.append(time.monotonic())
-    return (len(times) - 1) * NODE_COUNT * PROBE_MIB * MIB / (times[-1] - times[0])
+    return (len(times) - 1) * WRITER_COUNT * WRITE_COUNT * WRITE_SIZE / (times[-1] - times[0])
 
 
 def measure(args: argparse.Namespace, binary: str, load: str) -> dict[str, float]:
@@ -58,6 +62,11 @@ def measure(args: argparse.Namespace, binary: str, load: str) -> dict[str, float
         ceiling = disk_ceiling(home)
         cluster = start_ringwood(stack, home, args.port, binary, 1, args.serve_flags.split())
         client = [args.ringwood[0], f"--endpoints={endpoints}", "--timeout=60s"]
+        for _ in range(60):
+            time.sleep(0.5)
+            with suppress(Failure):
+                run([*client, "status"])
+                break
         run([*client, "log", "create", "log-0"])
         bench = [*client, "bench", *LOADS[load].split(), "--warmup=0s", "--output=json"]
         # Creates the other logs, and waits for their leaders.

@@ -204,7 +204,7 @@ def measure_quota(pool: Executor, site: Site, rounds: int) -> None:
         p99s[is_noisy].append(p99_ms(site, node, 3))
         shares += [it.result() / QUOTA for it in floods]
     show("noisy user's rate / quota (target: 0.9 to 1.1)", shares)
-    compare("quiet user's p99 in ms", p99s, "beside the noisy one", "at most 1.5")
+    compare("quiet user's p99 in ms", p99s, "beside the noisy one", "at most 1.25")
 
 
 def measure_overhead(pool: Executor, bare: Site, full: Site, rounds: int) -> None:

@@ -18,14 +18,14 @@ use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
 /// Nodes that one probe may dial, so that a client does not connect to all of a large cluster.
 const PROBE_DIAL_COUNT_MAX: usize = 7;
 
-/// A leader that answers other requests counts as busy, not silent, for up to this long. Otherwise a
+/// A leader that answers other requests counts as busy, not silent, for this long. Otherwise a
 /// short queue makes each of a thousand logs probe the other nodes, which lengthens the queue.
-const BUSY_SPAN_MAX: Nanos = Nanos::from_millis(250);
+const BUSY_SPAN: Nanos = Nanos::from_millis(250);
 
 /// Each unanswered request of the client adds this to the time until a connected leader counts as silent,
 /// and to the pause between probes. Otherwise a short stall makes a thousand logs probe at once.
 const DELAY_PER_REQUEST: Nanos = Nanos::from_micros(100);
-const DELAY_MAX: Nanos = Nanos::from_millis(100);
+const DELAY_MAX: Nanos = Nanos::from_millis(400);
 
 /// The parts of the client that all logs share.
 pub(super) struct Context<'a> {
@@ -168,7 +168,9 @@ impl Log {
             self.requests.oldest_due(),
         ];
         let oldest = oldest.into_iter().flatten().min()?;
-        let since = self.progress_at.clamp(oldest, oldest.after(BUSY_SPAN_MAX));
+        // A queue of many requests takes longer, above all under backpressure.
+        let busy_span = BUSY_SPAN.max(Nanos(10 * self.delay.0));
+        let since = self.progress_at.clamp(oldest, oldest.after(busy_span));
         Some(self.route.silent_at(since).after(self.delay))
     }
 

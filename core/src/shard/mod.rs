@@ -19,12 +19,6 @@
 //! reaches the others by queueing an event, which the shard routes before the next input and between
 //! the phases of a turn.
 
-macro_rules! knob {
-    ($n:literal, $d:expr) => {{
-        static V: std::sync::OnceLock<u64> = std::sync::OnceLock::new();
-        *V.get_or_init(|| std::env::var(concat!("K_", $n)).map_or($d, |it| it.parse().expect("n")))
-    }};
-}
 #[macro_use]
 mod common;
 

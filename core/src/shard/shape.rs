@@ -168,7 +168,7 @@ impl Shape {
     /// When many bytes wait, logs are written to segments once their blocks are this many journal
     /// bytes old. The rest of the cache leaves time to write them all.
     pub(super) fn small_log_lag(&self) -> u64 {
-        (self.ring.file_size / 64 * knob!("LAG", 48)).min(self.cached_size() / 8 * knob!("LAGP", 5))
+        self.ring.file_size.min(self.cached_size() / 4 * 3)
     }
 
     /// One segment write with head and padding. A half-full batch may still take the largest block.
@@ -181,7 +181,7 @@ impl Shape {
 
     /// The number of segment write buffers.
     pub(super) fn segment_memory_count(&self) -> usize {
-        (self.arena_count * knob!("BUF", 2) as usize / 4).max(2)
+        (self.arena_count / 2).max(2)
     }
 
     /// How far a sequential reader's blocks are read ahead: about two fetch replies.

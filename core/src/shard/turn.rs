@@ -161,9 +161,9 @@ impl Shard {
     /// stream of small ones would keep its file from being linked. Readers cannot see an open batch.
     fn keeps_gathering(&mut self) -> bool {
         let (now, journal) = (self.cx.now, &self.replicas.journal);
-        let gathers = self.cx.pace.journal_rate() >= knob!("GRATE", GATHER_RATE_MIN)
+        let gathers = self.cx.pace.journal_rate() >= GATHER_RATE_MIN
             && journal.is_writing()
-            && (1..knob!("GSIZE", GATHER_SIZE as u64) as usize).contains(&journal.open_size())
+            && (1..GATHER_SIZE).contains(&journal.open_size())
             && !self.reader.is_reading()
             && self.transfer.deadline().is_none();
         let until = self.gathers_until.unwrap_or(now.after(GATHER_TIME_MAX));

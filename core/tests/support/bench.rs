@@ -230,13 +230,19 @@ impl Bench {
         self.send_append(group, (5, 0), sequence, payload)
     }
 
-    /// Waits four turns, and returns the reply to an append.
+    /// Waits four turns, or longer under backpressure, and returns the reply to an append.
     pub(crate) fn reply(&mut self, request: u64) -> AppendReply {
         self.turns(4);
+        for _ in 0..3_000 {
+            if self.client.appends.contains_key(&request) {
+                break;
+            }
+            self.turn();
+        }
         self.client.appends[&request]
     }
 
-    /// Appends a record, and returns whether it commits. It must get a reply within four turns.
+    /// Appends a record, and returns whether it commits.
     pub(crate) fn commits(&mut self, group: u32, sequence: u64, payload: &[u8]) -> bool {
         let request = self.append(group, sequence, payload);
         self.reply(request).outcome == Outcome::Committed.code()

@@ -30,8 +30,8 @@ use crate::transport::peers::Peers;
 use crate::transport::resolver::{self, Resolver};
 
 /// The percentage of a journal file that must be one log's blocks for the file to become its segment. The
-/// rest is disk space that stays in use with them. Flushes below 16 KiB have too much padding to qualify.
-const LINK_SHARE: u64 = 87;
+/// rest is disk space that stays in use with them. Flushes below 10 KiB have too much padding to qualify.
+const LINK_SHARE: u64 = 80;
 
 /// Holds the number of shards that have a journal, once that exceeds the founding count.
 const SHARDS_FILE: &str = "shards";
@@ -180,9 +180,7 @@ impl Plan {
         let mut shard = shard?;
         files.remove_deleted_logs(&topology)?;
         self.timing.apply(&mut shard);
-        shard.link_journal_files(Some(
-            std::env::var("K_SHARE").map_or(LINK_SHARE, |it| it.parse().expect("n")),
-        ));
+        shard.link_journal_files(Some(LINK_SHARE));
         if !self.balances_leaders {
             shard.disable_balancing();
         }

@@ -28,6 +28,7 @@ mod members;
 mod misconfigured;
 mod model;
 mod offline;
+mod overload;
 mod polled;
 mod raw_clients;
 mod rebuild;

@@ -30,7 +30,7 @@ use ringwood_net::security::{Session, Tls};
 use ringwood_testing::{Fleet, HANG_TIMEOUT, eventually, skip_journal_fill, start};
 
 /// Nodes `n1`, `n2`, ... that require TLS. Commands run as `admin`.
-fn secure_fleet(count: usize, init_args: &str, serve_args: &str) -> Fleet {
+pub(crate) fn secure_fleet(count: usize, init_args: &str, serve_args: &str) -> Fleet {
     let mut fleet = Fleet::init(count, init_args);
     fleet.run("cert init");
     for name in fleet.addresses.clone().into_keys() {

@@ -144,7 +144,7 @@ impl Pace {
 
     /// The size of one write at such a rate.
     pub(crate) fn write_size(rate: u64) -> u64 {
-        (rate / PIECES_PER_SECOND).max(knob!("WMIN", WRITE_SIZE_MIN))
+        (rate / PIECES_PER_SECOND).max(WRITE_SIZE_MIN)
     }
 
     /// When the next background write may start.
@@ -163,14 +163,14 @@ impl Pace {
     /// How many of the waiting reads for clients start together. Clients wait for these, so even the lowest
     /// rate leaves them most of the disk's time.
     pub(crate) fn read_count(&self, waiting_count: usize) -> usize {
-        (waiting_count as u64 * self.rate * knob!("RC", 1))
-            .div_ceil(RATE_START)
+        (waiting_count as u64 * self.rate)
+            .div_ceil(2 * RATE_MIN)
             .min(waiting_count as u64) as usize
     }
 
     /// The pause after such reads have taken `span`.
     pub(crate) fn read_pause(&self, span: Nanos) -> Nanos {
-        Nanos(scale(span.0, RATE_MIN / knob!("RP", 2), self.rate)).min(READ_PAUSE_MAX)
+        Nanos(scale(span.0, RATE_MIN / 8, self.rate)).min(READ_PAUSE_MAX)
     }
 }
 

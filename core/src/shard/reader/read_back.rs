@@ -87,7 +87,7 @@ impl Reader<'_> {
         wanted: ReadRequest,
     ) -> Option<(Job, ReadBuffer)> {
         let (ring, size) = (self.cx.shape.ring, chunk_size(&self.cx.shape.ring));
-        let is_small = wanted.size <= overlap(&ring) && knob!("READBACK", 1) == 1;
+        let is_small = wanted.size <= overlap(&ring);
         let Some(file) = job.journal_file().filter(|_| is_small) else {
             self.push_load(slot, Pending::Job(purpose, job), &wanted);
             return None;

@@ -30,6 +30,12 @@ impl Intake {
         self.limits.get(&node).map(|it| it.0)
     }
 
+    /// Whether a rate is far above a node's limit.
+    pub(crate) fn outpaces(&self, rate: u64, node: NodeId) -> bool {
+        self.limit_of(node)
+            .is_some_and(|it| rate / SLOW_FACTOR >= it)
+    }
+
     pub(crate) fn set_limit(&mut self, now: Nanos, node: NodeId, limit: Option<u64>) {
         match limit {
             Some(limit) => self.limits.insert(node, (limit, now)),
@@ -89,9 +95,7 @@ impl ReplicasState {
 
     /// Whether the other voters of a log that this node leads would be much faster without it.
     pub(crate) fn has_faster_majority(&self, group: &Group) -> bool {
-        let own = self.intake.limit_of(group.raft().me());
-        own.is_some_and(|own| {
-            self.majority_limit(group, None) >= Some(own.saturating_mul(SLOW_FACTOR))
-        })
+        let others = self.majority_limit(group, None);
+        others.is_some_and(|it| self.intake.outpaces(it, group.raft().me()))
     }
 }

@@ -148,6 +148,10 @@ impl SegmentMap {
         self.next_number
     }
 
+    pub(crate) fn has_several(&self) -> bool {
+        self.files.len() > 1
+    }
+
     /// The first segment to keep for a log that starts at `start`. Its state must be known, because
     /// it serves as the snapshot.
     pub(crate) fn number_at(&self, start: Offset) -> u32 {

@@ -6,7 +6,7 @@
 use super::Replication;
 use crate::frame::Lane;
 use crate::frame::v2::{self, IntakeLimit};
-use crate::id::Nanos;
+use crate::id::{Nanos, NodeId};
 
 const REPORT_INTERVAL: Nanos = Nanos::from_millis(20);
 
@@ -30,10 +30,7 @@ impl Replication<'_> {
             return;
         }
         self.replication.overload.report_at = now.after(REPORT_INTERVAL);
-        let whole = self
-            .storage()
-            .intake_limit()
-            .filter(|_| knob!("THROTTLE", 1) == 1);
+        let whole = self.storage().intake_limit();
         let intake = &mut self.replicas.intake;
         let least = self.cx.shape.ring.file_size / 64;
         let limit = whole.map(|it| intake.share_of(it).max(least));
@@ -58,7 +55,14 @@ impl Replication<'_> {
     fn watch_overrun(&mut self, whole_limit: Option<u64>) {
         let (now, overload) = (self.cx.now, &mut self.replication.overload);
         let is_full = self.replicas.journal.pressure().size_free == 0;
-        if whole_limit.is_none_or(|it| !is_full && it >= self.cx.pace.journal_rate() / 2) {
+        let (intake, me) = (&self.replicas.intake, self.cx.config.me);
+        let is_faster = |it: &NodeId| {
+            self.peers.liveness.is_heard(now, *it)
+                && intake.outpaces(intake.limit_of(*it).unwrap_or(u64::MAX), me)
+        };
+        if whole_limit.is_none_or(|it| !is_full && it >= self.cx.pace.journal_rate() / 2)
+            || !self.peers.nodes().iter().any(is_faster)
+        {
             overload.slow_since = None;
         } else if now.since(*overload.slow_since.get_or_insert(now)) >= SLOW_AFTER {
             let is_new = std::mem::replace(&mut overload.rests_until, now.after(REST)) <= now;

@@ -14,9 +14,9 @@ use crate::topology::CATALOG;
 
 /// Unused rate is saved for this long, so that a burst below the rate is not delayed.
 const BURST: Nanos = Nanos::from_millis(50);
-/// Bounds of the time between two releases. The upper one also keeps the rate up to date.
+/// Bounds of the time until the next check. The upper one keeps the rate up to date.
 const WAIT_MIN: Nanos = Nanos::from_millis(1);
-const WAIT_MAX: Nanos = Nanos::from_millis(100);
+const WAIT_MAX: Nanos = Nanos::from_millis(20);
 
 #[derive(Clone, Copy, Debug)]
 struct Delayed {
@@ -120,11 +120,13 @@ impl Requests<'_> {
             if let Some((rate, cause)) = limit.filter(|_| !self.requests.is_stopping) {
                 let size = self.requests.logs[slot].delayed.list[0].ack.size;
                 // If the rate has collapsed, what is already committed must not run into the clients' timeouts.
-                let cost = time_for(size.into(), rate.max(throttle.size / 2)).min(WAIT_MAX);
+                let cost = time_for(size.into(), rate.max(throttle.size / 2));
                 let due = throttle.paid_at.after(cost);
                 if now < due {
-                    (throttle.cause, throttle.due) =
-                        (Some(cause), Some(due.max(now.after(WAIT_MIN))));
+                    (throttle.cause, throttle.due) = (
+                        Some(cause),
+                        Some(due.clamp(now.after(WAIT_MIN), now.after(WAIT_MAX))),
+                    );
                     return;
                 }
                 throttle.paid_at = due;

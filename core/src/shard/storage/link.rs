@@ -75,7 +75,7 @@ impl StorageState {
 }
 
 /// The slot that the journal enters next, if too much of the open file is no longer waiting for it to be
-/// linked. A file that is linked has at least 70 % of its bytes waiting.
+/// linked. A file that is linked has about two thirds of its bytes or more waiting.
 pub(crate) fn slot_after_copied_file(replicas: &ReplicasState) -> Option<u32> {
     let (ring, durable) = (replicas.journal.ring(), replicas.journal.durable());
     let waiting = replicas.sizes.unsegmented + replicas.sizes.uncommitted;

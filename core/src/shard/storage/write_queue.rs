@@ -177,7 +177,6 @@ impl Storage<'_> {
             queue.speed.work + shape.segment_write_size as u64,
             Nanos(queue.speed.time).after(WRITE_TIME_ASSUMED),
         );
-        (4 * work > room && self.storage.shortage.is_none())
-            .then(|| scale(speed, room * knob!("GAIN", 4) / 4, work))
+        (4 * work > room && self.storage.shortage.is_none()).then(|| scale(speed, room, work))
     }
 }

@@ -59,7 +59,7 @@ impl Load {
         }));
         cluster.publish(|it| {
             for (at, node) in it.nodes.values_mut().enumerate() {
-                node.avoids_leading = leader.is_some_and(|it| it != at);
+                std::sync::Arc::make_mut(node).avoids_leading = leader.is_some_and(|it| it != at);
             }
         });
         for (node, speed) in cluster.nodes.iter_mut().zip(speeds) {
@@ -126,9 +126,10 @@ fn assert_steady(rates: &[usize], speed: usize) {
 fn busy_logs_follow_the_segment_writes_and_a_quiet_one_does_not_wait() {
     let mut it = Load::new([SLOW; 3], None);
     assert_steady(&it.run(2), SLOW);
+    let before = [0, 1].map(|at| it.producers[at].sequence);
     assert_steady(&it.run(3), SLOW);
-    let waits = [0, 1].map(|at| it.producers[at].longest_wait);
-    assert!(3 * waits[0] < waits[1], "{waits:?}");
+    let counts = [0, 1].map(|at| it.producers[at].sequence - before[at]);
+    assert!(counts[0] > 4 * counts[1], "{counts:?}");
     for node in 0..3 {
         assert_eq!(it.cluster.nodes[node].disk.journal_read_count, 0);
         assert_eq!(it.slowed(node, Cause::JournalFull), 0);

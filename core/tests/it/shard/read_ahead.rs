@@ -69,7 +69,7 @@ fn a_sequential_reader_is_served_from_read_ahead() {
 }
 
 #[test]
-fn during_an_append_read_ahead_pauses_half_as_long_as_its_last_read_took() {
+fn during_an_append_read_ahead_pauses_after_a_slow_read() {
     let (mut bench, count) = cold();
     let from = start_reader(&mut bench);
     bench.stall_journal(true);
@@ -77,7 +77,7 @@ fn during_an_append_read_ahead_pauses_half_as_long_as_its_last_read_took() {
     bench.turns(1);
     bench.hold_read_after = Some(0);
     assert!(read(&mut bench, from) > from);
-    bench.turns(12);
+    bench.turns(300);
     bench.release_read();
     let size = bench.disk.segment_read_size;
     bench.turns(6);
@@ -189,11 +189,13 @@ fn a_reader_waiting_for_a_trimmed_segment_is_refused() {
             next => from = next,
         }
     }
-    bench.turns(8);
+    bench.turns(300);
+    bench.append(LOG, count + 1, &record(10, 0));
+    bench.turn();
     bench.release_read();
     from = check(&bench.take_fetched(), from);
     // Read-ahead pauses during this append, so the next fetch has to wait.
-    bench.append(LOG, count + 1, &record(10, 0));
+    bench.append(LOG, count + 2, &record(10, 0));
     assert_eq!(read(&mut bench, from), from);
     let size = bench.disk.segment_read_size;
     bench.send_trim(LOG, count);

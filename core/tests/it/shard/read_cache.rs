@@ -89,3 +89,20 @@ fn a_scrub_sees_the_disk_and_the_rebuilt_segment_is_read_again() {
     assert_eq!(bench.observe().read_cache.bytes, 0);
     assert_eq!(read_on(&mut bench, 0, count), count);
 }
+
+#[test]
+fn the_cache_grows_for_a_repeated_scan_but_not_for_a_single_one() {
+    let mut bench = Bench::new();
+    let count = bench.fill_to_segment(LOG, 3, 0, RECORD_SIZE) - 16;
+    bench.restart();
+    bench.set_read_cache_size(LARGE);
+    let [first, second, third] = [(); 3].map(|()| {
+        assert!(read_on(&mut bench, 0, count) >= count);
+        bench.observe()
+    });
+    assert!(first.read_cache.bytes < 9 << 20 && second.read_cache.bytes > 11 << 20);
+    assert_eq!(
+        third.counters.read_disk_bytes,
+        second.counters.read_disk_bytes
+    );
+}

@@ -119,8 +119,8 @@ fn assert_all_recover(bench: &mut Bench) {
     bench.turns(8_000);
     bench.peers.unacked.clear();
     bench.turns(2_000);
-    let records = (0..UNCOMMITTED).map(|at| record_at(at.into()));
-    assert!(bench.fetch(STUCK, 0) == records.collect::<Vec<_>>().concat());
+    let records = Vec::from_iter((0..UNCOMMITTED).map(|at| record_at(at.into())));
+    assert!(read(bench, &records) == records.concat());
     assert_eq!(bench.alarms(), [""; 0]);
 }
 

@@ -75,9 +75,9 @@ impl Cluster {
             "serve {name} --spin never --cpus none --rack {name} --kafka {broker} --kafka-initial-rebalance-delay 0s"
         );
         let fleet = self.fleet();
-        // One node has the smallest read cache, so that it evicts. Releases lack the flag.
+        // One node has the smallest caches that two shards can have, so that it evicts. Releases lack the flags.
         if name == "n2" && fleet.binary == current() {
-            args += " --read-cache 0";
+            args += " --read-cache 0 --memory 1232MiB";
         }
         let log = (File::options().create(true).append(true)).open(fleet.dir("server.log"));
         skip_journal_fill(&fleet.dir(name));

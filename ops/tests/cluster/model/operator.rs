@@ -158,7 +158,7 @@ impl<'a> Operator<'a> {
                 self.heal();
             }
             let is_new = self.old_nodes.is_empty();
-            match self.rng.u8(..22) {
+            match self.rng.u8(..23) {
                 _ if is_new && disaster_at.take_if(|it| began.elapsed() > *it).is_some() => {
                     self.lose_and_restore();
                 }
@@ -177,6 +177,7 @@ impl<'a> Operator<'a> {
                 16 if mix.member_changes && is_new => self.replace_node(),
                 17 if is_new => self.reassign(),
                 18 | 19 => self.move_coordinator(),
+                20 if is_new && !mix.full_disks && self.fault.is_none() => self.flood(),
                 20.. => self.change_access(),
                 _ => {}
             }
@@ -190,6 +191,17 @@ impl<'a> Operator<'a> {
             self.upgrade_node();
         }
         self.await_backup();
+    }
+
+    /// Overloads the nodes through other logs, which pushes the model's blocks out of the write caches.
+    fn flood(&mut self) {
+        self.world.note("flood 40 other logs");
+        self.await_backup();
+        let logs = Vec::from_iter((0..40).map(|it| format!("flood{it}")));
+        self.run(&format!("log create {}", logs.join(" ")));
+        let load = "--closed --concurrency 256 --payload 32KiB --warmup 0s --duration 2s";
+        self.run(&format!("bench {load} --log {}", logs.join(",")));
+        self.run(&format!("log delete {} --yes", logs.join(" ")));
     }
 
     fn check_nodes(&mut self) {

@@ -97,7 +97,7 @@ impl Group {
 
     /// Whether the first segment can be deleted.
     pub(crate) fn has_trimmed_segment(&self) -> bool {
-        self.first_needed_segment() > self.segments.first_number()
+        self.segments.has_several() && self.first_needed_segment() > self.segments.first_number()
     }
 
     /// Whether a rebuild may drop trimmed blocks: this is the first segment, and older ones are

@@ -67,7 +67,7 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
     brokers.fleet.run(&format!("backup create {location}"));
     let old_epochs = read(&mut raw, leader_epoch(&brokers));
 
-    // The restore of one topic starts an epoch too. It does not limit later commits.
+    // The restore of one topic starts an epoch too. It limits only commits that name an earlier one.
     brokers.fleet.run("topic delete t --yes");
     brokers
         .fleet
@@ -76,8 +76,10 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
     leader_epoch(&brokers);
     assert_eq!(read(&mut raw, 0), Err(Code::FencedLeaderEpoch));
     assert_eq!(end_of(&mut raw, 4, 0), (0, 2));
-    member.commit(8, "t", 3).unwrap();
-    assert_eq!(member.offsets(), ["t=3"]);
+    for (version, offset) in [(8, "t=2"), (5, "t=3")] {
+        member.commit(version, "t", 3).unwrap();
+        assert_eq!(member.offsets(), [offset]);
+    }
 
     let address = unused_address();
     brokers.fleet = Fleet::restore(location, std::slice::from_ref(&address), "--shards 1");
