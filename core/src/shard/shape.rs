@@ -168,7 +168,7 @@ impl Shape {
     /// When many bytes wait, logs are written to segments once their blocks are this many journal
     /// bytes old. The rest of the cache leaves time to write them all.
     pub(super) fn small_log_lag(&self) -> u64 {
-        self.ring.file_size.min(self.cached_size() / 4 * 3)
+        (self.ring.file_size / 4 * 3).min(self.cached_size() / 8 * 5)
     }
 
     /// One segment write with head and padding. A half-full batch may still take the largest block.

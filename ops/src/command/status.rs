@@ -334,7 +334,7 @@ fn backpressure_lines(node: &Node) -> impl Iterator<Item = String> {
         let why = match cause {
             Cause::OwnSegments => "its segment writes are behind",
             Cause::FollowerSegments => "its followers' segment writes are behind",
-            Cause::JournalFull => "its journal is full",
+            Cause::JournalFull => "its journal is full or behind",
             Cause::Uncommitted => "too many records wait for a majority",
         };
         let total = show_duration(Duration::from_millis(it.total_ms));

@@ -13,7 +13,7 @@ pub enum Cause {
     OwnSegments = 64,
     /// Those of a follower that the majority needs are behind.
     FollowerSegments = 65,
-    /// The leader's journal or its buffers are full.
+    /// The leader's journal is full, or too much waits for its disk.
     JournalFull = 66,
     /// Too many bytes wait for a majority.
     Uncommitted = 67,

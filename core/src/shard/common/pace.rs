@@ -57,6 +57,8 @@ pub(crate) struct Pace {
     growth: (u64, u64),
     /// When the background writes so far are paid for.
     written_until: Nanos,
+    /// Segment writes are so far behind that producers may be slowed.
+    pub(crate) is_behind: bool,
 }
 
 impl Pace {
@@ -71,6 +73,7 @@ impl Pace {
             usual: None,
             growth: (0, 0),
             written_until: Nanos(0),
+            is_behind: false,
         }
     }
 
@@ -161,8 +164,11 @@ impl Pace {
     }
 
     /// How many of the waiting reads for clients start together. Clients wait for these, so even the lowest
-    /// rate leaves them most of the disk's time.
+    /// rate leaves them most of the disk's time, unless producers wait too.
     pub(crate) fn read_count(&self, waiting_count: usize) -> usize {
+        if self.is_behind {
+            return waiting_count.min(2);
+        }
         (waiting_count as u64 * self.rate)
             .div_ceil(2 * RATE_MIN)
             .min(waiting_count as u64) as usize

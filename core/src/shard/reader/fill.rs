@@ -134,7 +134,9 @@ impl Reader<'_> {
         self.reader.fills.waiting_count += 1;
         let group = &self.replicas.groups[slot];
         match is_new {
-            true if group.segments().has_cursor_at(from) && self.needs_segment(slot, from) => {
+            true if (self.cx.pace.is_behind || group.segments().has_cursor_at(from))
+                && self.needs_segment(slot, from) =>
+            {
                 self.queue_fill(slot, from)
             }
             true => self.start_fill(slot, from),

@@ -85,7 +85,7 @@ impl Reader<'_> {
         }
         let ahead = &mut self.reader.ahead;
         let mut count = ahead.queue.len();
-        if !self.replicas.is_journal_idle(now) {
+        if self.cx.pace.is_behind || !self.replicas.is_journal_idle(now) {
             count = self.cx.pace.read_count(count).min(ROUND_COUNT_MAX);
         }
         ahead.started_at = now;
@@ -99,7 +99,7 @@ impl Reader<'_> {
     pub(super) fn read_ahead_deadline(&self) -> Option<Nanos> {
         let ahead = &self.reader.ahead;
         ahead.queue.front()?;
-        if self.replicas.is_journal_idle(self.cx.now) {
+        if !self.cx.pace.is_behind && self.replicas.is_journal_idle(self.cx.now) {
             return Some(self.cx.now);
         }
         (ahead.reading_count == 0).then_some(ahead.paused_until)

@@ -3,15 +3,22 @@
 use std::collections::BTreeMap;
 
 use super::{Group, ReplicasState};
+use crate::id::Index;
 use crate::id::{Nanos, NodeId};
 use crate::raft::ProgressState;
+use crate::shard::Shape;
 use crate::shard::common::{Cause, scale};
+use crate::topology::CATALOG;
 
 /// A limit that is not repeated ends after this time.
 const LIMIT_TTL: Nanos = Nanos::from_millis(1_000);
 
 /// A node is much slower than others if their limits are this many times its own.
 const SLOW_FACTOR: u64 = 4;
+
+/// A lower limit in the minority counts down to this part of the majority's. Otherwise one of several equal nodes
+/// would fall ever further behind. It costs no throughput: the majority's limit rises as its backlog shrinks.
+const MINORITY_PART: u64 = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct Intake {
@@ -66,7 +73,36 @@ impl Intake {
     }
 }
 
+/// Whether a log would have more than a quiet one's bytes after this index, with `size` more.
+pub(crate) fn is_busy(group: &Group, after: Index, size: u32, shape: &Shape) -> bool {
+    group.id() != CATALOG
+        && group.size_after(after) + u64::from(size) > shape.segment_write_size_min()
+}
+
 impl ReplicasState {
+    /// The journal's room for the blocks of busy logs, while segment writes are behind.
+    pub(crate) fn shared_room(&self) -> u64 {
+        let reserve = self.journal.ring().file_size / 8;
+        self.journal.pressure().size_free.saturating_sub(reserve)
+    }
+
+    /// Whether a log must leave the rest of the journal to quiet ones, and `reserved` bytes to others. Segment
+    /// writes are under way, so this ends without any commit.
+    #[inline]
+    pub(crate) fn must_leave_room(
+        &self,
+        group: &Group,
+        size: u32,
+        reserved: u64,
+        shape: &Shape,
+    ) -> bool {
+        self.intake.limit_of(group.raft().me()).is_some()
+            && self.shared_room() <= reserved
+            && is_busy(group, group.segmented(), size, shape)
+            && group.size_after(group.segmented()) + u64::from(size)
+                > self.sizes.unsegmented / (4 * self.groups.len() as u64)
+    }
+
     /// The limit of the fastest majority of a log that this node leads, if this node's own is `own`. Followers
     /// that are silent or catching up are no part of a majority.
     fn majority_limit(&self, group: &Group, own: Option<u64>) -> Option<u64> {
@@ -87,7 +123,18 @@ impl ReplicasState {
     /// The rate that this node and a majority can take from it, if that is limited.
     pub(crate) fn append_limit(&self, group: &Group) -> Option<(u64, Cause)> {
         let own = self.intake.limit_of(group.raft().me());
-        match self.majority_limit(group, Some(u64::MAX)) {
+        let majority = self
+            .majority_limit(group, Some(u64::MAX))
+            .filter(|it| *it < u64::MAX);
+        let slowest = || {
+            group
+                .raft()
+                .voters()
+                .iter()
+                .filter_map(|it| self.intake.limit_of(*it))
+                .min()
+        };
+        match majority.map(|it| slowest().unwrap_or(it).max(it / MINORITY_PART)) {
             Some(rate) if rate < own.unwrap_or(u64::MAX) => Some((rate, Cause::FollowerSegments)),
             _ => Some((own?, Cause::OwnSegments)),
         }

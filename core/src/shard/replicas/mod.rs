@@ -27,6 +27,7 @@ pub(super) use gaps::{GapStage, Gaps};
 pub(super) use group::extent::Extent;
 pub(super) use group::{Group, Replicate, Stopped};
 pub(super) use groups::{Sizes, Sleep, Tuning};
+pub(super) use intake::is_busy;
 pub(super) use members::configuration_of;
 pub(super) use quiescence::Quiescence;
 pub(super) use segment_map::{Point, SegmentFile, SegmentMap};

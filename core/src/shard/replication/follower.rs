@@ -86,8 +86,18 @@ impl Replication<'_> {
             first.kind.is_control(first.size as usize)
                 || self.replicas.journal.takes_priority(first.group)
         });
-        let ahead = self.replication.space_queue.ahead_of(now, slot);
-        let count = if in_reserve || self.replicas.journal.takes_copies(ahead) {
+        let mut ahead = self.replication.space_queue.ahead_of(now, slot);
+        let mut yields = false;
+        // While segment writes are behind, busy logs queue for the shared room, and quiet ones have their reserve.
+        if self.replicas.intake.limit_of(self.cx.config.me).is_some() {
+            let (group, shape) = (&self.replicas.groups[slot], &self.cx.shape);
+            let size = blocks.iter().map(|it| it.header().size).sum();
+            let reserved = std::mem::take(&mut ahead) * shape.ring.run_size;
+            yields = self
+                .replicas
+                .must_leave_room(group, size, reserved as u64, shape);
+        }
+        let count = if in_reserve || !yields && self.replicas.journal.takes_copies(ahead) {
             blocks.len()
         } else {
             let tail = self.replicas.groups[slot].tail();

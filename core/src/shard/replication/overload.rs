@@ -11,7 +11,7 @@ use crate::id::{Nanos, NodeId};
 const REPORT_INTERVAL: Nanos = Nanos::from_millis(20);
 
 /// A node is overrun once blocks have arrived at twice its limit for this long.
-const SLOW_AFTER: Nanos = Nanos::from_millis(500);
+const SLOW_AFTER: Nanos = Nanos::from_millis(1_000);
 /// It then takes no log for this long.
 const REST: Nanos = Nanos::from_millis(30_000);
 
@@ -31,6 +31,13 @@ impl Replication<'_> {
         }
         self.replication.overload.report_at = now.after(REPORT_INTERVAL);
         let whole = self.storage().intake_limit();
+        self.cx.pace.is_behind = whole.is_some_and(|it| {
+            it < 2 * self
+                .cx
+                .pace
+                .journal_rate()
+                .max(self.cx.shape.ring.file_size / 16)
+        });
         let intake = &mut self.replicas.intake;
         let least = self.cx.shape.ring.file_size / 64;
         let limit = whole.map(|it| intake.share_of(it).max(least));
@@ -54,7 +61,7 @@ impl Replication<'_> {
 
     fn watch_overrun(&mut self, whole_limit: Option<u64>) {
         let (now, overload) = (self.cx.now, &mut self.replication.overload);
-        let is_full = self.replicas.journal.pressure().size_free == 0;
+        let is_full = self.replicas.shared_room() == 0;
         let (intake, me) = (&self.replicas.intake, self.cx.config.me);
         let is_faster = |it: &NodeId| {
             self.peers.liveness.is_heard(now, *it)

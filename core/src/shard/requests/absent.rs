@@ -118,6 +118,7 @@ impl Requests<'_> {
 
     /// Answers all pending requests of a replica that is being deleted.
     pub(crate) fn retire(&mut self, slot: Slot) {
+        while self.release_first(slot) {}
         let redirect = self.redirect(self.replicas.groups[slot].id(), 0, false);
         if redirect.is_some() {
             // The other replicas may still commit them.

@@ -436,7 +436,10 @@ impl Requests<'_> {
         }
         // The backlog can change only after the open block is closed.
         let is_open = self.replicas.open_slot() == Some(slot);
-        if !is_open && self.storage().is_backed_up(slot) {
+        if !is_open
+            && (self.storage().is_backed_up(slot)
+                || self.must_spare_journal(slot, header.payload_size))
+        {
             self.requests.refused_full_count += 1;
             return Err(self.journal_full());
         }

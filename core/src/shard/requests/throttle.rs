@@ -10,6 +10,7 @@ use super::retries::Ack;
 use super::{Requests, RequestsState};
 use crate::id::{ConnectionId, Nanos, Term};
 use crate::shard::common::{Cause, Slot, SlotQueue, time_for};
+use crate::shard::replicas::is_busy;
 use crate::topology::CATALOG;
 
 /// Unused rate is saved for this long, so that a burst below the rate is not delayed.
@@ -18,10 +19,18 @@ const BURST: Nanos = Nanos::from_millis(50);
 const WAIT_MIN: Nanos = Nanos::from_millis(1);
 const WAIT_MAX: Nanos = Nanos::from_millis(20);
 
+/// Busy logs may queue this much for the journal's disk, or what that writes in a quarter of a second.
+const UNWRITTEN_SIZE_MAX: u64 = 16 << 20;
+
+/// An append waits its turn for this many of its bytes, and its log's next one for the rest. Otherwise a producer
+/// of large batches would hear nothing for long.
+const QUANTUM: u32 = 16 << 10;
+
 #[derive(Clone, Copy, Debug)]
 struct Delayed {
     ack: Ack,
-    term: Term,
+    /// `None` for a fragment of a large append, which delays the request for the next one.
+    term: Option<Term>,
     since: Nanos,
 }
 
@@ -30,6 +39,8 @@ struct Delayed {
 pub(super) struct DelayedAcks {
     list: VecDeque<Delayed>,
     size: u64,
+    /// The value of `Throttle::served` at which its released appends have had their turn.
+    served: u64,
 }
 
 #[derive(Debug, Default)]
@@ -53,11 +64,13 @@ impl DelayedAcks {
 }
 
 impl Throttle {
-    fn schedule(&mut self, slot: Slot, log: &DelayedAcks) {
+    fn schedule(&mut self, slot: Slot, log: &mut DelayedAcks) {
+        // A log keeps a little of the share that it has not used, so a quiet one goes ahead of all busy ones.
+        log.served = log.served.max(self.served.saturating_sub(QUANTUM.into()));
         let due = log
             .list
             .front()
-            .map(|it| self.served + u64::from(it.ack.size));
+            .map(|it| log.served + u64::from(it.ack.size.min(QUANTUM)));
         self.order.set(slot, due.unwrap_or(SlotQueue::NEVER));
     }
 
@@ -88,6 +101,14 @@ impl Requests<'_> {
     /// Acknowledges a committed append, now or when the rate allows.
     #[inline]
     pub(super) fn acknowledge_in_turn(&mut self, slot: Slot, ack: Ack, term: Term) {
+        if !self.delay(slot, ack, Some(term)) {
+            self.reply_committed(ack, term);
+        }
+    }
+
+    /// Queues a request's bytes for the rate, and returns true, if there is a limit.
+    #[inline]
+    pub(super) fn delay(&mut self, slot: Slot, ack: Ack, term: Option<Term>) -> bool {
         let (group, log) = (
             &self.replicas.groups[slot],
             &mut self.requests.logs[slot].delayed,
@@ -96,7 +117,7 @@ impl Requests<'_> {
             && group.id() != CATALOG
             && self.replicas.append_limit(group).is_some();
         if ack.size == 0 || !is_limited && log.is_empty() {
-            return self.reply_committed(ack, term);
+            return false;
         }
         let (throttle, since) = (&mut self.requests.throttle, self.cx.now);
         if throttle.size == 0 {
@@ -108,6 +129,7 @@ impl Requests<'_> {
         if log.list.len() == 1 {
             throttle.schedule(slot, log);
         }
+        true
     }
 
     /// Sends the acknowledgements that are due.
@@ -131,8 +153,9 @@ impl Requests<'_> {
                 }
                 throttle.paid_at = due;
             }
-            throttle.served = served;
+            throttle.served = throttle.served.max(served);
             self.release_first(slot);
+            self.continue_upload(slot);
         }
         self.requests.throttle.cause = None;
     }
@@ -146,14 +169,31 @@ impl Requests<'_> {
         let Some(Delayed { ack, term, since }) = log.list.pop_front() else {
             return false;
         };
+        log.served += u64::from(ack.size);
         log.size -= u64::from(ack.size);
         throttle.size -= u64::from(ack.size);
         throttle.schedule(slot, log);
         if let Some(cause) = throttle.cause.filter(|_| since < self.cx.now) {
             self.cx.backpressure.add(cause, since, self.cx.now);
         }
-        self.reply_committed(ack, term);
+        if let Some(term) = term {
+            self.reply_committed(ack, term);
+        }
         true
+    }
+
+    /// Whether a log's new block must wait, so that quiet logs find room in the journal and no long queue for it.
+    pub(super) fn must_spare_journal(&self, slot: Slot, size: u32) -> bool {
+        let (group, journal, shape) = (
+            &self.replicas.groups[slot],
+            &self.replicas.journal,
+            &self.cx.shape,
+        );
+        let unwritten = journal.last_lsn().0.saturating_sub(journal.durable().0);
+        unwritten > UNWRITTEN_SIZE_MAX
+            && unwritten > self.cx.pace.journal_rate() / 4
+            && is_busy(group, group.raft().durable(), size, shape)
+            || self.replicas.must_leave_room(group, size, 0, shape)
     }
 
     /// Why an append of `size` bytes must wait, if too much is delayed and its log would exceed an equal share.
@@ -163,10 +203,15 @@ impl Requests<'_> {
         let (cause, group) = (throttle.cause?, &self.replicas.groups[slot]);
         let (rate, _) = self.replicas.append_limit(group)?;
         let size_max = rate.saturating_mul(2).min(self.cx.shape.ring.file_size / 8);
-        let own =
-            self.requests.logs[slot].delayed.size + group.uncommitted_size() + u64::from(size);
-        let is_excess = throttle.size + self.replicas.sizes.uncommitted > size_max
-            && own * throttle.order.len() as u64 > size_max;
+        let (log, total) = (
+            &self.requests.logs[slot].delayed,
+            throttle.size + self.replicas.sizes.uncommitted,
+        );
+        let own = log.size + group.uncommitted_size();
+        // One append may be larger than a share, and must not be refused for ever.
+        let has_turn = own == 0 && log.served <= throttle.served;
+        let is_excess = total > size_max << u32::from(has_turn)
+            && (own + u64::from(size)) * throttle.order.len() as u64 > size_max;
         (is_excess && group.id() != CATALOG).then_some(cause)
     }
 }

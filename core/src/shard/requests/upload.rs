@@ -219,6 +219,14 @@ impl Requests<'_> {
         let upload = upload.expect("checked above");
         upload.received.add(header.payload_size, header.payload_sum);
         (upload.last, upload.waiting) = (last, Some(ack));
+        self.delay(
+            slot,
+            Ack {
+                size: header.payload_size,
+                ..ack
+            },
+            None,
+        );
         self.continue_upload(slot);
         Ok(())
     }
@@ -234,6 +242,7 @@ impl Requests<'_> {
         let size = header.payload_size as usize;
         if self.replicas.journal.pressure().size_free == 0
             || self.storage().is_backed_up(slot)
+            || self.must_spare_journal(slot, header.payload_size)
             || (self
                 .replicas()
                 .open_block(slot, BlockKind::Configuration, size))
@@ -260,6 +269,9 @@ impl Requests<'_> {
 
     /// Answers the last fragment, if enough of the earlier ones are committed.
     pub(super) fn continue_upload(&mut self, slot: Slot) {
+        if !self.requests.logs[slot].delayed.is_empty() {
+            return;
+        }
         let Some(upload) = &mut self.requests.logs[slot].uploads.current else {
             return;
         };

@@ -155,7 +155,7 @@ impl Storage<'_> {
         let journal = &self.replicas.journal;
         let in_cache =
             (oldest.0 + self.cx.shape.cached_size()).saturating_sub(journal.last_lsn().0);
-        let free = journal.pressure().size_free;
+        let free = self.replicas.shared_room();
         in_cache.clamp(free / 8, free)
     }
 

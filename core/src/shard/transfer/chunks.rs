@@ -12,11 +12,16 @@ use crate::id::{Index, Nanos, NodeId};
 use crate::limits::{ANSWER_COUNT_MAX, CATCH_UP_WINDOW_SIZE};
 use crate::raft::BlockId;
 use crate::shard::common::Slot;
+use crate::shard::common::time_for;
 use crate::shard::reader::{BlockQuery, Job, Origin, Purpose, ReadResult, Want};
 use crate::shard::replicas::Group;
+use crate::shard::replicas::is_busy;
 
 /// How long a chunk yields to other reads.
 const YIELD_MAX: Nanos = Nanos::from_millis(20);
+
+/// The longest pause for a peer's intake limit. Its few requests must be served before they time out.
+const PAUSE_MAX: Nanos = Nanos::from_millis(200);
 
 /// An unacknowledged chunk leaves the window after this.
 const LOST_AFTER: Nanos = Nanos::from_millis(1_000);
@@ -32,6 +37,8 @@ enum Chunk {
         next: Index,
         /// The peer is not a voter yet.
         is_move: bool,
+        /// The peer lacks little, so it goes ahead of the other logs.
+        is_short: bool,
     },
     Query {
         slot: Slot,
@@ -71,6 +78,14 @@ struct Sent {
     at: Nanos,
 }
 
+/// Lasts as long as a chunk takes at its peer's present intake limit.
+#[derive(Clone, Copy, Debug)]
+struct Pause {
+    size: u64,
+    since: Nanos,
+    until: Nanos,
+}
+
 #[derive(Debug)]
 pub(super) struct Chunks {
     waiting: VecDeque<Chunk>,
@@ -78,6 +93,8 @@ pub(super) struct Chunks {
     sent: Vec<Sent>,
     /// Peers whose report of partial blocks is awaited, with the deadline.
     reconnected: Vec<(NodeId, Nanos)>,
+    /// The peers that get no large chunk, because their segment writes are behind.
+    paused: BTreeMap<NodeId, Pause>,
     allowance: Allowance,
     /// The end of the pace's current interval.
     interval_end: Nanos,
@@ -95,6 +112,7 @@ impl Chunks {
             reading: None,
             sent: Vec::new(),
             reconnected: Vec::new(),
+            paused: BTreeMap::new(),
             allowance: Allowance::default(),
             interval_end: now,
             credited: BTreeMap::new(),
@@ -144,6 +162,7 @@ impl Chunks {
         let reconnected = self.reconnected.iter().map(|(_, until)| *until);
         lost.chain(reconnected.filter(|until| self.allowance.now() < *until))
             .chain(self.allowance.moves_due())
+            .chain(self.paused.values().map(|it| it.until))
             .min()
     }
 
@@ -162,6 +181,14 @@ impl Chunks {
     fn is_free(&self, chunk: &Chunk) -> bool {
         match chunk {
             _ if chunk.is_move() && self.allowance.moves_due().is_some() => false,
+            Chunk::Peer {
+                is_short: false, ..
+            }
+            | Chunk::Query { .. }
+                if chunk.peer().is_some_and(|it| self.paused.contains_key(&it)) =>
+            {
+                false
+            }
             Chunk::Peer { peer, .. } => {
                 self.sent_size(*peer) < CATCH_UP_WINDOW_SIZE && !self.awaits_report(*peer)
             }
@@ -190,12 +217,23 @@ impl Transfer<'_> {
             .retain(|sent| !is_same((sent.slot, sent.peer)) || sent.last < next);
         let members = self.replicas.groups[slot].raft().configuration();
         let is_move = !members.is_voter(peer);
-        self.transfer.chunks.waiting.push_back(Chunk::Peer {
+        let is_short = !is_busy(
+            &self.replicas.groups[slot],
+            Index(next.0 - 1),
+            0,
+            &self.cx.shape,
+        );
+        let chunk = Chunk::Peer {
             slot,
             peer,
             next,
             is_move,
-        });
+            is_short,
+        };
+        match is_short {
+            true => self.transfer.chunks.waiting.push_front(chunk),
+            false => self.transfer.chunks.waiting.push_back(chunk),
+        }
     }
 
     /// Returns false if the queue is full.
@@ -217,6 +255,14 @@ impl Transfer<'_> {
         chunks.credit_growth(&chunk, &self.replicas.groups[chunk.slot()]);
         chunks.allowance.spend(size, chunk.is_move());
         chunks.has_sent = true;
+        if let Some(peer) = chunk.peer() {
+            let (size, now) = (size as u64, self.cx.now);
+            chunks.paused.entry(peer).or_insert(Pause {
+                size,
+                since: now,
+                until: now,
+            });
+        }
     }
 
     fn advance_pace(&mut self) {
@@ -258,6 +304,13 @@ impl Transfer<'_> {
         });
         self.advance_pace();
         let chunks = &mut self.transfer.chunks;
+        if !chunks.paused.is_empty() {
+            chunks.paused.retain(|peer, it| {
+                let limit = self.replicas.intake.limit_of(*peer).unwrap_or(u64::MAX);
+                it.until = it.since.after(time_for(it.size, limit).min(PAUSE_MAX));
+                now < it.until
+            });
+        }
         if chunks.reading.is_some() || chunks.waiting.is_empty() || now < chunks.allowance.due() {
             return false;
         }
@@ -351,6 +404,7 @@ mod tests {
             peer,
             next: Index(1),
             is_move: false,
+            is_short: false,
         }
     }
 
@@ -364,6 +418,7 @@ mod tests {
             peer: NodeId(3),
             next: Index(1),
             is_move: true,
+            is_short: false,
         });
         chunks.waiting.push_back(wanted(PEER));
         assert_eq!(chunks.take().and_then(|chunk| chunk.peer()), Some(PEER));

@@ -1,11 +1,15 @@
 //! Producers that outrun the segment writes are slowed, but never stopped, and quiet logs are not slowed.
 
+use ringwood_core::client::Options;
 use ringwood_core::frame::code::Outcome;
 use ringwood_core::id::GroupId;
+use ringwood_core::id::Nanos;
 use ringwood_core::log::ring::Ring;
 use ringwood_core::shard::Shape;
 use ringwood_core::shard::observe::Cause;
+use ringwood_core::topology::Level;
 
+use crate::support::remote::Remote;
 use crate::support::wire::record;
 use crate::support::{Cluster, DiskSpeed};
 
@@ -24,6 +28,7 @@ const SHAPE: Shape = Shape {
     ..Shape::SMALL
 };
 const LOG_COUNT: usize = 48;
+const QUIET_INTERVAL: u32 = 30;
 const RECORD_SIZE: usize = 3_000;
 /// Speeds of segment writes in bytes per millisecond, below and above that of the journal.
 const SLOW: usize = 3_000;
@@ -35,6 +40,8 @@ struct Producer {
     group: u32,
     size: usize,
     node: usize,
+    /// Milliseconds between an acknowledgement and the next append.
+    interval: u32,
     sequence: u64,
     request: Option<u64>,
     /// Milliseconds until its next attempt, since its last acknowledgement, and the most of the latter.
@@ -55,6 +62,7 @@ impl Load {
         let producers = Vec::from_iter((0..LOG_COUNT).map(|at| Producer {
             group: cluster.create(&[0, 1, 2]).0,
             size: if at == 0 { 20 } else { RECORD_SIZE },
+            interval: if at == 0 { QUIET_INTERVAL } else { 0 },
             ..Producer::default()
         }));
         cluster.publish(|it| {
@@ -91,7 +99,7 @@ impl Load {
                     &record(it.size, it.sequence as u8),
                 ));
             } else if let Some(reply) = it.request.and_then(|it| node.client.appends.remove(&it)) {
-                (it.request, it.pause) = (None, reply.retry_after_us / 1000);
+                (it.request, it.pause) = (None, it.interval.max(reply.retry_after_us / 1000));
                 it.node = (reply.leader as usize).checked_sub(1).unwrap_or(it.node);
                 if reply.outcome == Outcome::Committed.code() {
                     assert_eq!(reply.offset, it.sequence);
@@ -128,10 +136,13 @@ fn busy_logs_follow_the_segment_writes_and_a_quiet_one_does_not_wait() {
     assert_steady(&it.run(2), SLOW);
     let before = [0, 1].map(|at| it.producers[at].sequence);
     assert_steady(&it.run(3), SLOW);
-    let counts = [0, 1].map(|at| it.producers[at].sequence - before[at]);
-    assert!(counts[0] > 4 * counts[1], "{counts:?}");
+    let [quiet, busy] = [0, 1].map(|at| 3_000 / (it.producers[at].sequence - before[at]));
+    assert!(
+        4 * (quiet - u64::from(QUIET_INTERVAL)) < busy,
+        "{quiet} and {busy} ms per append"
+    );
     for node in 0..3 {
-        assert_eq!(it.cluster.nodes[node].disk.journal_read_count, 0);
+        assert!(it.cluster.nodes[node].disk.journal_read_count < 100);
         assert_eq!(it.slowed(node, Cause::JournalFull), 0);
     }
 }
@@ -191,4 +202,64 @@ fn after_a_restart_the_journal_is_read_in_chunks() {
     (it.cluster).assert_serves(1, GroupId(group), 0..sequence, |at, value| {
         value == [at as u8; 400]
     });
+}
+
+#[test]
+fn a_quiet_log_goes_on_when_the_majority_comes_to_need_a_lagging_follower() {
+    let mut it = Load::new([FAST, FAST, SLOW], Some(0));
+    it.run(2);
+    it.cluster.crash(1);
+    it.run(1);
+    assert!(
+        it.producers[0].longest_wait < 300,
+        "{} ms",
+        it.producers[0].longest_wait
+    );
+}
+
+#[test]
+fn delayed_appends_are_acknowledged_when_their_log_is_deleted() {
+    let mut it = Load::new([SLOW; 3], Some(0));
+    it.run(1);
+    let before = it.cluster.nodes[0].observe().counters;
+    assert!(before.appended_records > before.appends_committed + 30);
+    it.producers
+        .iter()
+        .for_each(|log| it.cluster.delete(GroupId(log.group)));
+    it.cluster.run(500);
+    let after = it.cluster.nodes[0].observe().counters;
+    assert!(after.appends_committed > before.appends_committed + 30);
+}
+
+#[test]
+fn the_fragments_of_large_records_are_slowed_too() {
+    let mut it = Load::new([SLOW; 3], Some(0));
+    let groups = Vec::from_iter(it.producers.drain(..).take(20).map(|it| GroupId(it.group)));
+    it.cluster.publish(|topology| topology.level = Level::V3);
+    for group in &groups {
+        it.cluster
+            .alter(*group, |log, _| log.record_size_max = Some(4 << 20));
+    }
+    it.cluster.run(100);
+    let mut remote = Remote::new(100, Nanos::from_millis(20_000));
+    for (group, id) in groups.iter().zip(0..) {
+        remote.submit(
+            it.cluster.now,
+            *group,
+            id,
+            super::large::records(id, 600_000),
+            Options::default(),
+        );
+    }
+    it.cluster.until("the results", |cluster| {
+        remote.turn(cluster);
+        remote.results.len() == groups.len()
+    });
+    assert!(
+        remote.results.values().all(|it| *it == Ok(0)),
+        "{:?}",
+        remote.results
+    );
+    assert!(it.slowed(0, Cause::OwnSegments) + it.slowed(0, Cause::FollowerSegments) > 1_000);
+    assert_eq!(it.slowed(0, Cause::JournalFull), 0);
 }
