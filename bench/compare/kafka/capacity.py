@@ -41,8 +41,7 @@ def overwrite(path: Path) -> None:
         with suppress(OSError):
             aligned.madvise(mmap.MADV_HUGEPAGE)
         aligned.write(b"x" * WRITE_SIZE)
-        for _ in range(WRITE_COUNT):
-            file.write(aligned)
+        file.writelines(aligned for _ in range(WRITE_COUNT))
 
 
 def disk_ceiling(home: Path) -> float:

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use crate::offline::{await_checkpoint, document, dump, flip, number};
 
 /// About 1 KiB each: enough for two segment writes, and few enough to stay in the journal too.
-const LINE_COUNT: usize = 6_000;
+const LINE_COUNT: usize = 6_500;
 
 fn lines() -> Vec<u8> {
     let line = |number: usize| {
@@ -44,7 +44,8 @@ fn await_segments(home: &Path, lines: &[u8]) {
     let unwritten = lines.split_inclusive(|byte| *byte == b'\n').rev();
     let unwritten = unwritten.take_while(|line| {
         size += line.len() + 3;
-        size < SEGMENT_WRITE_SIZE
+        // Replicas stagger their writes by up to an eighth.
+        size < SEGMENT_WRITE_SIZE * 9 / 8
     });
     let last_written = (LINE_COUNT - unwritten.count() - 1) as u64;
     for number in 1..=3 {
