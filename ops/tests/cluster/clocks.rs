@@ -7,11 +7,9 @@ use ringwood_testing::{
     Fleet, eventually, feed, skip_journal_fill, start, succeed, unused_address,
 };
 
-use crate::compat::release;
+pub(crate) const TIERED: &str = "--tier --local-retain-for 0s";
 
-const TIERED: &str = "--tier --local-retain-for 0s";
-
-fn lead(fleet: &Fleet, logs: &[&str]) {
+pub(crate) fn lead(fleet: &Fleet, logs: &[&str]) {
     for log in logs {
         eventually("n3 leads", || {
             fleet.succeeds(&format!("leader transfer {log} n3 --yes"))
@@ -19,7 +17,7 @@ fn lead(fleet: &Fleet, logs: &[&str]) {
     }
 }
 
-fn await_expiry(fleet: &Fleet) {
+pub(crate) fn await_expiry(fleet: &Fleet) {
     fleet.feed("append brief", "record\n");
     fleet.await_records("brief", "");
 }
@@ -98,25 +96,4 @@ fn a_leader_whose_clock_was_behind_keeps_records_tombstones_and_objects() {
     await_expiry(&fleet);
     let count = |log| fleet.run(&format!("read {log} -o json")).lines().count();
     assert_eq!(["plain", "tiered", "keyed"].map(count), [2, 1, 2]);
-}
-
-#[test]
-fn retention_and_tiering_work_among_nodes_that_report_no_clock() {
-    let Some(old) = release("0.1.3") else {
-        return;
-    };
-    let mut fleet = Fleet::init_with(&old, 3, "--logs first");
-    fleet.serve("n1", "--no-balance");
-    fleet.serve("n2", "--no-balance");
-    fleet.binary = ringwood_testing::current().into();
-    fleet.serve("n3", "--no-balance");
-    fleet.await_health();
-    std::fs::create_dir(fleet.dir("archive")).unwrap();
-    fleet.set_archive(fleet.dir("archive").display());
-    fleet.change("log create brief --retain-for 1s");
-    fleet.change(&format!("log create tiered {TIERED}"));
-    lead(&fleet, &["brief", "tiered"]);
-    fleet.feed("append tiered", "1\n");
-    await_expiry(&fleet);
-    fleet.await_eviction("tiered");
 }

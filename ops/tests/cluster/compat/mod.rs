@@ -1,6 +1,7 @@
 //! Compatibility with the released binaries, which `.ci/build-released` builds from git history.
 
 mod clients;
+mod clocks;
 mod data;
 mod features;
 mod grants;
@@ -19,6 +20,13 @@ pub(crate) const NEWEST: &str = "0.1.3";
 /// The binary of a release, from the folder that `RINGWOOD_RELEASED` names or from `target/released`.
 /// Skips the test and returns `None` if it cannot run.
 pub(crate) fn release(version: &str) -> Option<String> {
+    // Otherwise a test would pass wherever the release is already built, and fail on a new machine.
+    let test = std::thread::current().name().unwrap_or_default().to_owned();
+    let module = test.split_once("::").map(|it| it.0);
+    assert!(
+        version != NEWEST || module.is_none_or(|it| ["compat", "model", "released_api"].contains(&it)),
+        "move {test} to compat: no other stage of .ci/run builds the newest release"
+    );
     if let Err(error) = Ring::new(&RingOptions::default()) {
         skip(format!("needs io_uring: {error}"));
         return None;
