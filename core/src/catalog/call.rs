@@ -105,6 +105,8 @@ pub enum Local {
     Vitals,
     /// `Vec<Election>`: the elections that the node has won recently.
     Elections,
+    /// `Timings`: where the time of the node's appends has gone. Release 0.1.3 refuses it.
+    Timings,
     /// [`Catalog`](super::Catalog).
     Snapshot,
     /// `Option<u64>`: the node's revision if it has a catalog. If it is behind, it fetches a snapshot

@@ -210,6 +210,7 @@ impl Client {
                 .session
                 .want_revision(changed.revision, Some(connection)),
             v2::Message::ClusterState(state) => {
+                self.rpc.on_v5(connection);
                 self.session.on_identity(connection, state.identity)
             }
             v2::Message::Addresses(addresses) => self.session.on_addresses(connection, addresses),
@@ -378,7 +379,7 @@ impl Client {
             } => self.submit(
                 now,
                 group,
-                (token, since),
+                (token, since, since),
                 records,
                 Options::default(),
                 effects,
@@ -414,13 +415,13 @@ impl Client {
         }
     }
 
-    /// Like [`Input::Append`], with options. [`Effects::take_with_error`] has the details of a failure.
+    /// Like [`Input::Append`], with options and the time of the last record. [`Effects::take_with_error`] has the details of a failure.
     #[doc(hidden)]
     pub fn submit(
         &mut self,
         now: Nanos,
         group: GroupId,
-        (token, since): (u64, Nanos),
+        (token, since, until): (u64, Nanos, Nanos),
         records: Records,
         options: Options,
         effects: &mut Effects,
@@ -433,6 +434,7 @@ impl Client {
         let waiting = Waiting {
             token,
             since,
+            until,
             records,
             conditions,
         };

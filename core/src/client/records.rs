@@ -233,8 +233,9 @@ impl RecordsBuilder {
 pub(super) struct Waiting {
     /// The caller's token.
     pub(super) token: u64,
-    /// When the first record was submitted.
+    /// When the first and the last record were submitted.
     pub(super) since: Nanos,
+    pub(super) until: Nanos,
     pub(super) records: Records,
     pub(super) conditions: Conditions,
 }

@@ -13,13 +13,16 @@ use crate::IdMap;
 use crate::frame::client::Fetch;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::Body;
-use crate::frame::v2::append::Conditions;
+use crate::frame::v2::append::{Conditions, Waited};
 use crate::frame::v2::fetch::Isolation;
 use crate::frame::writer::{FrameWriter, PayloadClaim};
 use crate::id::{ConnectionId, GroupId, Nanos, RequestId};
 
 /// Frame headers and bodies are sliced from shared allocations of this size.
 const SCRATCH_SIZE: usize = 16 << 10;
+
+/// A shorter wait is not worth the longer frame.
+const WAIT_US_MIN: u32 = 50;
 
 /// The purpose of an outstanding request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +55,8 @@ pub(super) struct Rpc {
     next_request: u64,
     /// The connections to nodes that speak wire version 2.
     v2: BTreeSet<ConnectionId>,
+    /// Those to nodes that speak wire version 5.
+    v5: BTreeSet<ConnectionId>,
     outstanding: IdMap<RequestId, (ConnectionId, Purpose)>,
     /// How many of them are `Purpose::Append`.
     append_count: usize,
@@ -74,6 +79,7 @@ impl Rpc {
             scratch: BytesMut::new(),
             next_request: 1,
             v2: BTreeSet::new(),
+            v5: BTreeSet::new(),
             outstanding: IdMap::default(),
             append_count: 0,
             awaiting: BTreeMap::new(),
@@ -87,6 +93,10 @@ impl Rpc {
 
     pub(super) fn on_v2(&mut self, connection: ConnectionId) {
         self.v2.insert(connection);
+    }
+
+    pub(super) fn on_v5(&mut self, connection: ConnectionId) {
+        self.v5.insert(connection);
     }
 
     pub(super) fn is_v2(&self, connection: ConnectionId) -> bool {
@@ -124,7 +134,7 @@ impl Rpc {
         self.send_with_payload(
             connection,
             body,
-            &Conditions::NONE,
+            (&Conditions::NONE, Waited::default()),
             PayloadClaim::default(),
             Vec::new(),
             effects,
@@ -148,13 +158,15 @@ impl Rpc {
         &mut self,
         connection: ConnectionId,
         body: &B,
-        conditions: &Conditions,
+        (conditions, waited): (&Conditions, Waited),
         claim: PayloadClaim,
         payload: Vec<Bytes>,
         effects: &mut Effects,
     ) {
         self.write(body, claim);
-        if *conditions != Conditions::NONE {
+        if waited.oldest_us >= WAIT_US_MIN && self.v5.contains(&connection) {
+            conditions.extend_with(waited, &mut self.scratch);
+        } else if *conditions != Conditions::NONE {
             conditions.extend(&mut self.scratch);
         }
         self.send_written(connection, payload, effects);
@@ -229,6 +241,7 @@ impl Rpc {
     /// Drops the outstanding requests of a closed connection.
     pub(super) fn on_closed(&mut self, connection: ConnectionId) {
         self.v2.remove(&connection);
+        self.v5.remove(&connection);
         if self.awaiting.remove(&connection).is_some() {
             let lost = self.outstanding.extract_if(|_, it| it.0 == connection);
             self.append_count -= lost.filter(|(_, it)| it.1.is_append()).count();

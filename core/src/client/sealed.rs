@@ -11,7 +11,7 @@ use crate::frame::client::Append;
 use crate::frame::client::ArchivedAppendReply;
 use crate::frame::code::{self, Durability, NotCommittedReason};
 use crate::frame::sum::Sum;
-use crate::frame::v2::append::{Conditions, Operation, Reason};
+use crate::frame::v2::append::{Conditions, Operation, Reason, Waited};
 use crate::frame::writer::PayloadClaim;
 use crate::frame::writer::padding;
 use crate::id::GroupId;
@@ -155,7 +155,12 @@ impl Sealed {
         if !zeros.is_empty() {
             payload.push(Bytes::from_static(zeros));
         }
-        rpc.send_with_payload(connection, &body, &conditions, claim, payload, effects);
+        let micros = |since| u32::try_from(now.since(since).0 / 1_000).unwrap_or(u32::MAX);
+        let waited = Waited {
+            oldest_us: micros(self.since),
+            newest_us: micros(self.parts[self.parts.len() - 1].until),
+        };
+        rpc.send_with_payload(connection, &body, (&conditions, waited), claim, payload, effects);
         self.was_sent = true;
         self.current = Some(Attempt {
             connection,

@@ -143,6 +143,15 @@ pub struct IntakeLimit {
     pub bytes_per_second: u64,
 }
 
+/// How long a follower took for the blocks that it acknowledges from now on. Wire version 5 added it.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FollowerTimes {
+    /// In its turns, and in stalls of its thread.
+    pub turn_ns: u64,
+    /// Waiting for its disk.
+    pub disk_ns: u64,
+}
+
 /// The longest [`Probe::troubled`].
 pub(crate) const TROUBLED_COUNT_MAX: usize = 64;
 
@@ -210,6 +219,7 @@ messages! {
     Terms = 76, Gate::Lane(Lane::Control), size_of::<ArchivedTerms>() + size_of::<ArchivedGroupTerm>() * GROUP_COUNT_MAX;
     ClockReport = 77, Gate::Lane(Lane::Control), size_of::<clock::ArchivedClockReport>() + size_of::<clock::ArchivedAged>() * AGED_COUNT_MAX;
     IntakeLimit = 78, Gate::Lane(Lane::Control), size_of::<ArchivedIntakeLimit>();
+    FollowerTimes = 79, Gate::Lane(Lane::Control), size_of::<ArchivedFollowerTimes>();
 }
 
 impl Message {
@@ -310,6 +320,13 @@ mod tests {
                     bytes_per_second: 7,
                 }),
                 "0700000000000000 0000000000000000",
+            ),
+            (
+                Message::FollowerTimes(FollowerTimes {
+                    turn_ns: 1,
+                    disk_ns: 2,
+                }),
+                "0100000000000000 0200000000000000",
             ),
             (
                 Message::ClockReport(ClockReport {

@@ -133,7 +133,7 @@ fn merge(mut node: Status, shard: Status) -> Status {
         {
             Some(stage) => {
                 stage.count += other.count;
-                stage.sum_ns += other.sum_ns;
+                stage.sum_ns = stage.sum_ns.wrapping_add(other.sum_ns);
                 stage.p50_ns = stage.p50_ns.max(other.p50_ns);
                 stage.p99_ns = stage.p99_ns.max(other.p99_ns);
             }

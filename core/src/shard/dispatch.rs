@@ -22,6 +22,9 @@ use crate::topology::CATALOG;
 impl Shard {
     /// Handles one input. `now` must not decrease.
     pub fn step(&mut self, now: Nanos, input: Input<'_>, effects: &mut Effects) {
+        if matches!(input, Input::Performed) {
+            return self.cx.stages.on_performed(now);
+        }
         self.enter(now, effects, |shard| shard.on_input(input));
     }
 
@@ -44,7 +47,9 @@ impl Shard {
         effects: &mut Effects,
         handler: impl FnOnce(&mut Self) -> T,
     ) -> T {
-        self.cx.now = now;
+        if std::mem::replace(&mut self.cx.now, now) != now {
+            self.cx.stages.on_wake(now, self.cx.deadline);
+        }
         std::mem::swap(&mut self.cx.effects, effects);
         let result = handler(self);
         self.route_events();
@@ -97,7 +102,7 @@ impl Shard {
                 self.requests.stop();
             }
             Input::TurnEnd => self.on_turn_end(),
-            Input::Performed => self.cx.stages.on_performed(self.cx.now),
+            Input::Performed => {}
         }
     }
 
@@ -128,6 +133,11 @@ impl Shard {
                 if let Some(from) = self.peer(connection) {
                     let limit = Some(limit.bytes_per_second).filter(|it| *it > 0);
                     self.replicas.intake.set_limit(self.cx.now, from, limit);
+                }
+            }
+            v2::Message::FollowerTimes(times) => {
+                if let Some(from) = self.peer(connection) {
+                    self.cx.stages.on_follower_times(from, *times);
                 }
             }
             v2::Message::KeepLeader(keep) if self.peer(connection).is_some() => {
@@ -308,6 +318,7 @@ impl Shard {
 
     fn on_peer_message(&mut self, from: NodeId, message: &Message<'_>, frame: &Frame<'_>) {
         self.peers().note_durable(from, message);
+        self.cx.stages.source = from;
         match message {
             Message::Heartbeat(body) => self.replication().on_heartbeat(from, body),
             Message::HeartbeatAck(body) => self.replication().on_heartbeat_ack(from, body),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use super::common::{
-    Backpressure, Cause, Counters, Election, ElectionCause, Histogram, ReadCacheUsage,
+    Backpressure, Cause, Counters, Election, ElectionCause, Histogram, Part, ReadCacheUsage, Row, Timings,
 };
 use super::input::Shortage;
 use super::status::replica_state;
@@ -28,9 +28,11 @@ pub struct Observation {
     pub counters: Counters,
     /// The read cache's memory.
     pub read_cache: ReadCacheUsage,
-    /// Sampled appends as leader, from receipt to acknowledgement.
+    /// Records as leader, from their submission in the client to the acknowledgement.
     pub append_latency: Histogram,
-    /// The stages of the sampled appends.
+    /// The time in which any append had waited here for over 100 ms.
+    pub slow_append_time: Nanos,
+    /// The stages of all records.
     pub stages: Vec<(Stage, Histogram)>,
     /// Elections won, in the order of [`ElectionCause::ALL`].
     pub election_counts: [u64; ElectionCause::ALL.len()],
@@ -120,6 +122,13 @@ impl Shard {
         self.cx.elections.recent(now)
     }
 
+    /// Where the time of this leader's appends has gone.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn timings(&self) -> Timings {
+        self.cx.stages.timings.clone()
+    }
+
     fn observation(&mut self) -> Observation {
         let alarms = self.alarms();
         let (liveness, groups) = (&self.peers.liveness, &self.replicas.groups);
@@ -137,7 +146,8 @@ impl Shard {
             topology: Arc::clone(&self.cx.topology),
             counters: self.cx.counters,
             read_cache: self.reader.cache_usage(),
-            append_latency: self.cx.stages.total(),
+            append_latency: self.cx.stages.total,
+            slow_append_time: self.cx.stages.slow_time,
             stages: self.cx.stages.histograms(),
             election_counts: self.cx.elections.counts,
             timeout: (groups.iter().next())

@@ -5,6 +5,8 @@ use super::effects::Effect;
 use super::replicas::Group;
 use super::storage::Storage;
 use super::{Shard, Shutdown};
+use crate::frame::Lane;
+use crate::frame::v2::Message;
 use crate::id::Nanos;
 use crate::log::journal::WriteId;
 
@@ -30,7 +32,12 @@ impl Shard {
             return;
         }
         self.storage.marker.on_durable(now, durable);
-        self.cx.stages.on_durable(now, durable);
+        if let Some((times, leaders)) = self.cx.stages.on_durable(now, durable) {
+            let frame = self.cx.encoder.frame_v2(&Message::FollowerTimes(times));
+            for leader in leaders.into_iter().filter(|it| self.peers.speaks_v5(*it)) {
+                self.cx.send(leader, Lane::Control, frame.clone());
+            }
+        }
         self.replicas().on_journal_durable(durable);
         self.route_events();
         self.replicas().release_held(durable);
@@ -70,7 +77,7 @@ impl Shard {
         self.route_events();
         self.requests().release_acks();
         self.requests.end_turn();
-        self.cx.stages.on_turn_end(now);
+        self.cx.stages.on_turn_end();
         self.cx.deadline = self.next_deadline();
     }
 

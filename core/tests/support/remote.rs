@@ -74,7 +74,7 @@ impl Remote {
         let Self {
             client, effects, ..
         } = self;
-        client.submit(now, group, (request, now), records, options, effects);
+        client.submit(now, group, (request, now, now), records, options, effects);
     }
 
     pub(crate) fn fetch(

@@ -46,7 +46,7 @@ impl Requests {
         let histogram = durations.entry(kind).or_default();
         histogram.counts[bucket] += 1;
         // Thousands of waiting fetches overflow it within weeks, which Prometheus takes for a reset.
-        histogram.sum.0 = histogram.sum.0.wrapping_add(nanos);
+        histogram.sum_ns += u128::from(nanos);
         if error != 0 {
             let is_named = errors.len() < ERROR_COUNT_MAX || errors.contains_key(&(kind, error));
             *errors

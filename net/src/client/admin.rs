@@ -18,6 +18,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use ringwood_core::shard::observe::Timings;
 use ringwood_core::archive::ArchivedPart;
 use ringwood_core::catalog::Catalog;
 #[doc(inline)]
@@ -299,6 +301,16 @@ impl Client {
         let address = &cluster.nodes.iter().find(|it| it.id == node)?.address;
         let replicas = calls.call_local(address, Local::Replicas).await?;
         Some((replicas, calls.call_local(address, Local::Disk).await?))
+    }
+
+    /// Where the time of appends has gone, for each node that answers. Release 0.1.3 does not.
+    #[doc(hidden)]
+    pub async fn timings(&self) -> BTreeMap<NodeId, Timings> {
+        let (calls, cluster) = (&self.shared().calls, self.shared().cluster());
+        let asks = cluster.nodes.iter().map(async |node| {
+            Some((node.id, calls.call_local(&node.address, Local::Timings).await?))
+        });
+        join_all(asks).await.into_iter().flatten().collect()
     }
 
     /// Passes a request to a node's Kafka listener. This needs an administrator's or a node's rights.

@@ -248,7 +248,7 @@ impl Driver {
                 self.core.submit(
                     *now.get_or_insert_with(clock::now),
                     queue.group,
-                    (token, batch.since),
+                    (token, batch.since, batch.until),
                     batch.records,
                     batch.options,
                     &mut self.effects,

@@ -74,6 +74,7 @@ struct Filling {
     count: u64,
     cost: usize,
     since: Nanos,
+    until: Nanos,
     shared_outcome: Arc<SharedOutcome>,
 }
 
@@ -82,8 +83,9 @@ struct Filling {
 pub(super) struct Batch {
     pub(super) records: Records,
     pub(super) options: Options,
-    /// When its first record was queued.
+    /// When its first and its last record were queued.
     pub(super) since: Nanos,
+    pub(super) until: Nanos,
     /// Its share of the queue limit, in bytes.
     pub(super) cost: usize,
     pub(super) shared_outcome: Arc<SharedOutcome>,
@@ -152,6 +154,7 @@ impl LogQueue {
                 count: 0,
                 cost: 0,
                 since: now,
+                until: now,
                 shared_outcome: Arc::default(),
             });
         }
@@ -168,6 +171,7 @@ impl LogQueue {
         let pending = Pending::waiting(Arc::clone(&last.shared_outcome), last.count);
         last.count += count as u64;
         last.cost += cost;
+        last.until = now;
         last.options.conditions.has_attributes |= options.conditions.has_attributes;
         batches.is_used = true;
         let must_notify = !std::mem::replace(&mut batches.listed, true);
@@ -191,6 +195,7 @@ impl LogQueue {
             },
             options: filled.options,
             since: filled.since,
+            until: filled.until,
             cost: filled.cost,
             shared_outcome: filled.shared_outcome,
         };

@@ -13,7 +13,7 @@ use ringwood_core::catalog::call::{Accepted, CallError};
 use ringwood_core::catalog::request::Stamp;
 use ringwood_core::catalog::{Catalog, Disk, Expiries, Obstacle, Operation, Overview, Plan};
 use ringwood_core::lease::{Answer, LeaseInfo};
-use ringwood_core::shard::observe::{Election, LogSize};
+use ringwood_core::shard::observe::{Election, LogSize, Timings};
 use ringwood_core::topology::{Level, ReplicaSummary};
 use serde::de::IgnoredAny;
 
@@ -63,6 +63,7 @@ replies! {
     Overview,
     Plan,
     Stamp,
+    Timings,
     Option<Disk>,
     (Option<Disk>, Option<Expiries>),
     (Answer, u64),

@@ -279,6 +279,7 @@ impl Control {
             Local::Sizes => return Ok(encode(&self.own_sizes().await)),
             Local::Obstacles => return Ok(encode(&self.own_obstacles().await)),
             Local::Elections => return Ok(encode(&self.setup.shards.elections().await)),
+            Local::Timings => return Ok(encode(&self.setup.shards.timings().await)),
             Local::Snapshot => {
                 self.started().await?;
                 return Ok(encode(&*self.catalog()));

@@ -13,7 +13,7 @@ use ringwood_core::clocks::Clocks;
 use ringwood_core::frame::v2::Call;
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId, Term};
 use ringwood_core::placement::Placement;
-use ringwood_core::shard::observe::{Election, Observation};
+use ringwood_core::shard::observe::{Election, Observation, Timings};
 use ringwood_core::shard::{ColdRead, ColdResult, Shape};
 use ringwood_core::topology::{ReplicaSummary, Report, Topology};
 use tokio::sync::mpsc::UnboundedSender;
@@ -47,6 +47,7 @@ pub(crate) enum Command {
     Summarize(UnboundedSender<Vec<ReplicaSummary>>),
     Observe(UnboundedSender<ShardObservation>),
     Elections(UnboundedSender<Vec<Election>>),
+    Timings(UnboundedSender<Timings>),
     Rebalance,
     Tiers(UnboundedSender<Vec<Tier>>),
     Offer(GroupId, Box<Offer>),
@@ -216,6 +217,7 @@ impl EventLoop {
                     });
                 }
                 Command::Elections(reply) => _ = reply.send(self.shard.recent_elections(now)),
+                Command::Timings(reply) => _ = reply.send(self.shard.timings()),
                 Command::Rebalance => self.shard.rebalance(),
                 Command::Tiers(reply) => _ = reply.send(self.shard.tiers()),
                 Command::Offer(group, offer) => {

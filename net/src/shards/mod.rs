@@ -14,7 +14,7 @@ use ringwood_core::archive::Tier;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::v2;
 use ringwood_core::id::ShardId;
-use ringwood_core::shard::observe::Election;
+use ringwood_core::shard::observe::{Election, Timings};
 use ringwood_core::topology::{ReplicaSummary, Topology};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
@@ -179,6 +179,13 @@ impl Shards {
     /// The elections that this node has won recently.
     pub(crate) async fn elections(&self) -> Vec<Election> {
         self.collect(Command::Elections).await.concat()
+    }
+
+    /// Where the time of this node's appends has gone.
+    pub(crate) async fn timings(&self) -> Timings {
+        let mut sum = Timings::default();
+        (self.collect(Command::Timings).await.iter()).for_each(|it| sum.add(it));
+        sum
     }
 
     /// The tiered logs that this node leads.

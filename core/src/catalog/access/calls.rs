@@ -113,6 +113,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
         Request::BalanceLeaders => vec![Need::Admin],
         Request::Lease { command, .. } => lease_needs(command),
         Request::WatchLease { name, .. } => vec![Need::On(Right::Read, Resource::Lease, name)],
+        Request::Local(Local::Timings) => vec![Need::Status],
         // A joining node starts from a snapshot, which an administrator may fetch for it.
         Request::Local(Local::Snapshot) => vec![Need::Admin],
         Request::Local(Local::Import(_)) => vec![Need::Admin],

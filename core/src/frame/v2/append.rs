@@ -108,6 +108,28 @@ pub struct Conditions {
     pub is_large: bool,
 }
 
+/// How long an append's records were in the client before this attempt. Wire version 5 added it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Waited {
+    pub(crate) oldest_us: u32,
+    pub(crate) newest_us: u32,
+}
+
+impl Waited {
+    /// The last bytes of an extended append.
+    const SIZE: usize = 8;
+
+    pub(crate) fn of(frame: &Frame<'_>) -> Self {
+        match frame.body.get(BODY_SIZE - Self::SIZE..) {
+            Some(mut bytes) => Self {
+                oldest_us: bytes.get_u32_le(),
+                newest_us: bytes.get_u32_le(),
+            },
+            None => Self::default(),
+        }
+    }
+}
+
 impl Default for Conditions {
     fn default() -> Self {
         Self::NONE
@@ -139,6 +161,10 @@ impl Conditions {
 
     /// Turns the header and body of an `Append` frame into those of an extended one.
     pub fn extend(&self, head: &mut BytesMut) {
+        self.extend_with(Waited::default(), head);
+    }
+
+    pub(crate) fn extend_with(&self, waited: Waited, head: &mut BytesMut) {
         let mut header = FrameHeader::read_as(
             Kind::Append,
             head.first_chunk().expect("a frame has a header"),
@@ -154,7 +180,9 @@ impl Conditions {
             self.is_large,
         ];
         head.put_u8((0..).zip(flags).map(|(bit, it)| u8::from(it) << bit).sum());
-        head.put_bytes(0, 14);
+        head.put_bytes(0, 6);
+        head.put_u32_le(waited.oldest_us);
+        head.put_u32_le(waited.newest_us);
         (header.body_size, header.body_sum) = (BODY_SIZE as u32, crc32c(&head[HEADER_SIZE..]));
         head[..HEADER_SIZE].copy_from_slice(&header.write_as(KIND));
     }
@@ -176,7 +204,7 @@ impl Conditions {
             is_transactional: flags & 8 != 0,
             is_large: flags & 16 != 0,
         };
-        (flags < 32 && bytes == [0; 14]).then_some(conditions)
+        (flags < 32 && bytes[..6] == [0; 6]).then_some(conditions)
     }
 }
 

@@ -50,6 +50,7 @@ impl Context {
     pub(crate) fn new(now: Nanos, config: Config, topology: Arc<Topology>, shape: Shape) -> Self {
         Self {
             encoder: Encoder::new(config.cluster),
+            stages: Stages::new(now, config.me),
             config,
             topology,
             shape,
@@ -63,7 +64,6 @@ impl Context {
             effects: Effects::default(),
             pace: Pace::new(now),
             backpressure: Backpressure::default(),
-            stages: Stages::new(now),
             counters: Counters::default(),
             elections: Elections::new(),
             peer_fault_count: 0,

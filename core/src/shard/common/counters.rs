@@ -53,8 +53,8 @@ pub struct ReadCacheUsage {
 pub struct Histogram {
     /// Samples up to each of [`Self::BOUNDS_US`] and above the previous one, then all others.
     pub counts: [u64; Self::BOUNDS_US.len() + 1],
-    /// The sum of all samples.
-    pub sum: Nanos,
+    /// The sum of all samples, in nanoseconds.
+    pub sum_ns: u128,
 }
 
 impl Histogram {
@@ -64,9 +64,10 @@ impl Histogram {
         1_000_000, 5_000_000,
     ];
 
-    pub(crate) fn record(&mut self, span: Nanos) {
-        self.counts[Self::BOUNDS_US.partition_point(|bound| bound * 1_000 < span.0)] += 1;
-        self.sum.0 = self.sum.0.saturating_add(span.0);
+    pub(crate) fn record(&mut self, span: Nanos, count: u64) {
+        let micros = span.0.div_ceil(1_000);
+        self.counts[Self::BOUNDS_US.partition_point(|bound| *bound < micros)] += count;
+        self.sum_ns += u128::from(span.0) * u128::from(count);
     }
 
     /// The number of samples.
@@ -80,7 +81,7 @@ impl Histogram {
         for (count, other) in self.counts.iter_mut().zip(other.counts) {
             *count += other;
         }
-        self.sum.0 = self.sum.0.saturating_add(other.sum.0);
+        self.sum_ns += other.sum_ns;
     }
 }
 
@@ -92,7 +93,7 @@ mod tests {
     fn a_bucket_includes_its_upper_bound() {
         let mut histogram = Histogram::default();
         for nanos in [0, 10_000, 10_001, 5_000_000_000, 5_000_000_001] {
-            histogram.record(Nanos(nanos));
+            histogram.record(Nanos(nanos), 1);
         }
         assert_eq!(histogram.counts[..2], [2, 1]);
         assert_eq!(histogram.counts[15..], [1, 1]);

@@ -11,6 +11,7 @@ mod pace;
 mod samples;
 mod slot;
 mod stages;
+mod timings;
 
 pub(super) use backoff::Backoff;
 pub use backpressure::{Backpressure, Cause};
@@ -25,6 +26,8 @@ pub(super) use encoder::Encoder;
 pub(super) use pace::{PIECES_PER_SECOND, Pace, rate_of, scale, time_for};
 pub(super) use samples::Samples;
 pub(super) use slot::{Cursor, Slot, SlotMap, SlotQueue, SlotSet};
+pub(super) use stages::{Arrival, Commit};
+pub use timings::{Part, Row, Timings};
 
 /// Borrows a component's state together with the state of its dependencies.
 ///

@@ -30,7 +30,7 @@ impl Counts {
     }
 }
 
-fn bucket_of(value: u64) -> usize {
+pub(super) fn bucket_of(value: u64) -> usize {
     if value < u64::from(BUCKETS_PER_DOUBLING) {
         return value as usize;
     }
@@ -65,9 +65,15 @@ impl Samples {
     }
 
     pub(crate) fn record(&mut self, value: Nanos) {
+        self.record_many(value, 1);
+    }
+
+    pub(crate) fn record_many(&mut self, value: Nanos, count: u32) {
         let bucket = bucket_of(value.0);
-        self.current.buckets[bucket] += 1;
-        self.current.total += 1;
+        // The two windows' sum must fit too.
+        let count = count.min(u32::MAX / 2 - self.current.total);
+        self.current.buckets[bucket] += count;
+        self.current.total += count;
         self.current.highest = self.current.highest.max(bucket);
     }
 

@@ -167,17 +167,13 @@ impl Replicas<'_> {
                     self.emit(slot, RaftEvent::TookOver(before));
                 }
             }
-            Output::SteppedDown { leader, .. } => {
-                self.cx.stages.on_abandoned(slot);
-                self.emit(slot, RaftEvent::SteppedDown { leader });
-            }
+            Output::SteppedDown { leader, .. } => self.emit(slot, RaftEvent::SteppedDown { leader }),
             Output::Truncated { from } => {
                 self.replicas.groups[slot].on_truncated(from);
                 self.replicas.is_reclaim_due = true;
                 self.emit(slot, RaftEvent::Truncated);
             }
             Output::Committed { index } => {
-                self.cx.stages.on_committed(self.cx.now, slot, index);
                 let group = &mut self.replicas.groups[slot];
                 group.on_committed(index);
                 let term = group.raft().term();

@@ -44,10 +44,7 @@ impl Replicas<'_> {
         let group = &mut self.replicas.groups[slot];
         group.propose(entry);
         group.on_journaled(entry.place.lsn);
-        let index = group.tail().last_index();
-        if entry.record_count > 0 {
-            self.cx.stages.on_proposed(slot, index, entry.place.lsn);
-        }
+        self.cx.stages.on_proposed(entry.place.lsn, entry.record_count);
     }
 
     /// Journals a configuration block, which the caller passes to Raft; `None` if the journal is full.

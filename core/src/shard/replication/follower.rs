@@ -160,6 +160,7 @@ impl Replication<'_> {
             self.replicas.sizes.uncommitted += u64::from(entry.size);
             if let Supplier::Leader(leader) = claim.supplier {
                 self.replicas.intake.on_block(leader, entry.size);
+                self.cx.stages.on_copied(leader, entry.place.lsn, entry.record_count);
             }
             entries.push(entry);
         }
@@ -170,7 +171,6 @@ impl Replication<'_> {
         // The leader's blocks replace those after a gap, also for the next recovery.
         self.repair().abandon_gaps(slot);
         self.replicas.groups[slot].on_journaled(first.place.lsn);
-        self.cx.stages.on_copied(first.place.lsn);
         let group = &mut self.replicas.groups[slot];
         let members = group.producers().configurations_after(group.raft().last());
         if !members.is_empty() {

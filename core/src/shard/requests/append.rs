@@ -10,7 +10,7 @@ use crate::bugs::{self, Bug};
 use crate::frame::Frame;
 use crate::frame::client::{AppendReply, ArchivedAppend};
 use crate::frame::code::{Durability, NotCommittedReason, Outcome};
-use crate::frame::v2::append::{Conditions, Operation, Reason};
+use crate::frame::v2::append::{Conditions, Operation, Reason, Waited};
 use crate::id::Nanos;
 use crate::id::{
     ConnectionId, Epoch, Index, NodeId, Offset, ProducerId, RequestId, Sequence, Term,
@@ -22,8 +22,7 @@ use crate::log::producers::{ProducerRefusal, Verdict};
 use crate::log::state::log_state::Change;
 use crate::raft::ProposeRefusal;
 use crate::shard::Shortage;
-use crate::shard::common::Cause;
-use crate::shard::common::Slot;
+use crate::shard::common::{Cause, Commit, Slot};
 use crate::shard::replicas::{Fullness, Group};
 use crate::topology::{CATALOG, Level};
 
@@ -122,6 +121,7 @@ impl Requests<'_> {
                 .now
                 .after(Nanos::from_micros(refusal.retry_after_us.into()));
             self.cx.backpressure.add(cause, self.cx.now, end);
+            self.cx.stages.on_refused(self.cx.now, end);
         }
         // The term lets a client recognise a stale leader.
         let term = self.replicas.groups[slot].raft().term().0;
@@ -207,6 +207,7 @@ impl Requests<'_> {
         let ack = Ack {
             connection,
             request,
+            arrival: (self.cx.stages).on_append(self.cx.now, header.record_count, Waited::of(frame)),
             ..Ack::default()
         };
         if is_control {
@@ -519,6 +520,7 @@ impl Requests<'_> {
         let acks: Vec<Ack> = log.acks.drain(..).chain(log.retried.take_all()).collect();
         self.cx.counters.appends_unknown += acks.len() as u64;
         for ack in acks {
+            self.cx.stages.on_abandoned(self.cx.now, &ack.arrival);
             let reply = AppendReply {
                 request: ack.request.0,
                 leader: leader.unwrap_or_default().0,
@@ -529,9 +531,15 @@ impl Requests<'_> {
         }
     }
 
+    pub(super) fn reply_committed(&mut self, ack: Ack, term: Term) {
+        let commit = self.cx.stages.on_committed(self.cx.now, ack.arrival);
+        self.send_committed(&ack, term, &commit);
+    }
+
     /// The reply has the leader's term, not the block's. Clients expect a leader of that term to
     /// serve the record, and the block's own leader may not have known that it was committed.
-    pub(super) fn reply_committed(&mut self, ack: Ack, term: Term) {
+    pub(super) fn send_committed(&mut self, ack: &Ack, term: Term, commit: &Commit) {
+        self.cx.stages.on_acknowledged(self.cx.now, commit);
         self.cx.counters.appends_committed += 1;
         let reply = AppendReply {
             request: ack.request.0,

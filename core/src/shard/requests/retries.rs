@@ -3,6 +3,7 @@
 use super::readmission::Sender;
 use crate::id::{ConnectionId, Index, Offset, RequestId};
 use crate::limits::{PRODUCER_COUNT_MAX, RETRY_COUNT_MAX};
+use crate::shard::common::Arrival;
 
 /// A client that waits for its append to be committed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -14,6 +15,7 @@ pub(super) struct Ack {
     pub(super) offset: Offset,
     /// About the bytes that it added to the journal; 0 for a retry or a request without records.
     pub(super) size: u32,
+    pub(super) arrival: Arrival,
 }
 
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use super::retries::Ack;
 use super::{Requests, RequestsState};
 use crate::id::{ConnectionId, Nanos, Term};
-use crate::shard::common::{Cause, Slot, SlotQueue, time_for};
+use crate::shard::common::{Cause, Commit, Slot, SlotQueue, time_for};
 use crate::shard::replicas::is_busy;
 use crate::topology::CATALOG;
 
@@ -30,7 +30,7 @@ const QUANTUM: u32 = 16 << 10;
 struct Delayed {
     ack: Ack,
     /// `None` for a fragment of a large append, which delays the request for the next one.
-    term: Option<Term>,
+    commit: Option<(Term, Commit)>,
     since: Nanos,
 }
 
@@ -123,7 +123,8 @@ impl Requests<'_> {
         if throttle.size == 0 {
             throttle.paid_at = throttle.paid_at.max(since.since(BURST));
         }
-        log.list.push_back(Delayed { ack, term, since });
+        let commit = term.map(|it| (it, self.cx.stages.on_committed(since, ack.arrival)));
+        log.list.push_back(Delayed { ack, commit, since });
         log.size += u64::from(ack.size);
         throttle.size += u64::from(ack.size);
         if log.list.len() == 1 {
@@ -166,7 +167,7 @@ impl Requests<'_> {
             &mut self.requests.throttle,
             &mut self.requests.logs[slot].delayed,
         );
-        let Some(Delayed { ack, term, since }) = log.list.pop_front() else {
+        let Some(Delayed { ack, commit, since }) = log.list.pop_front() else {
             return false;
         };
         log.served += u64::from(ack.size);
@@ -176,8 +177,8 @@ impl Requests<'_> {
         if let Some(cause) = throttle.cause.filter(|_| since < self.cx.now) {
             self.cx.backpressure.add(cause, since, self.cx.now);
         }
-        if let Some(term) = term {
-            self.reply_committed(ack, term);
+        if let Some((term, commit)) = commit {
+            self.send_committed(&ack, term, &commit);
         }
         true
     }

@@ -145,12 +145,13 @@ impl Scrape {
         out.gauge("read_cache_bytes", "Memory that the read cache uses.", self.sum(|it| it.read_cache.bytes))?;
         out.gauge("read_cache_limit_bytes", "Memory that the read cache may use.", self.sum(|it| it.read_cache.limit_bytes))?;
         let total = self.histogram(|it| Some(&it.append_latency));
-        out.histogram("append_duration_seconds", "Sampled appends as leader, from receipt to acknowledgement.", &total)?;
+        out.histogram("append_duration_seconds", "Records as leader, from their submission in the client to the acknowledgement.", &total)?;
+        out.counter("append_slow_seconds", "Time in which an append had waited here for over 100 ms, on the worst shard.", seconds(self.shards().map(|it| it.slow_append_time).max().unwrap_or_default()))?;
         let stages = Stage::ALL.iter().map(|stage| {
             let sum = self.histogram(|it| it.stages.iter().find(|it| it.0 == *stage).map(|it| &it.1));
             (stage.word(), sum)
         });
-        out.histograms("append_stage_duration_seconds", "The stages of sampled appends.", "stage", stages)
+        out.histograms("append_stage_duration_seconds", "The stages of appended records.", "stage", stages)
     }
 
     fn elections(&self, out: &mut Writer<'_>) -> fmt::Result {
@@ -413,6 +414,7 @@ mod tests {
             counters: Default::default(),
             read_cache: Default::default(),
             append_latency: Histogram::default(),
+            slow_append_time: Nanos(0),
             stages: Vec::new(),
             election_counts: Default::default(),
             timeout: Some((Nanos(1), TimeoutReason::Floor)),

@@ -20,7 +20,7 @@ fn encode_counter<T: EncodeCounterValue>(out: &mut MetricEncoder<'_>, value: &T)
 fn encode_histogram(out: &mut MetricEncoder<'_>, value: &Histogram) -> fmt::Result {
     let bounds = Histogram::BOUNDS_US.iter().map(|bound| *bound as f64 / 1e6);
     let buckets = Vec::from_iter(bounds.chain([f64::INFINITY]).zip(value.counts));
-    out.encode_histogram::<NoLabelSet>(seconds(value.sum), value.count(), &buckets, None)
+    out.encode_histogram::<NoLabelSet>(value.sum_ns as f64 / 1e9, value.count(), &buckets, None)
 }
 
 /// `gauges`, `counters` and `histograms` write one series per value of a label.
