@@ -143,6 +143,9 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     #[doc(hidden)]
     pub fn next_any(&mut self) -> Result<Option<Received<'_>>, Refusal> {
         self.consume_lent();
+        if self.held.size() == 0 && self.batch.len() == 0 {
+            return Ok(None);
+        }
         let collected = match self.collect() {
             Err(Refusal::UnknownKind {
                 found: v2::append::KIND,
@@ -382,10 +385,14 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         self.payload_at(header) + padded(header.payload_size as usize)
     }
 
+    #[inline]
     fn consume_lent(&mut self) {
-        let Some(size) = self.lent_size.take() else {
-            return;
-        };
+        if let Some(size) = self.lent_size.take() {
+            self.consume(size);
+        }
+    }
+
+    fn consume(&mut self, size: usize) {
         self.held.consume(size);
         self.batch.advance();
         self.header = None;
@@ -437,6 +444,9 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         if self.held.size() < SIZE {
             return None;
         }
+        if let Some(bytes) = self.held.front().first_chunk() {
+            return Some(*bytes);
+        }
         let mut bytes = [0; SIZE];
         let mut at = 0;
         for chunk in self.held.view(0, SIZE).chunks() {
@@ -452,15 +462,15 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         if self.batch.len() > 0 {
             return Ok(());
         }
+        if let Some(body) = self.body_in_place(header) {
+            return check_body(header, body);
+        }
         self.collect_body(header);
-        self.check_body(header)
+        check_body(header, &self.scratch)
     }
 
-    /// Makes the body contiguous and aligned, if it is not.
+    /// Makes the body contiguous and aligned.
     fn collect_body(&mut self, header: &FrameHeader) {
-        if self.body_in_place(header).is_some() {
-            return;
-        }
         self.scratch.clear();
         for chunk in self
             .held
@@ -474,9 +484,8 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     /// The padded body in the receive buffer, if it is contiguous and aligned.
     fn body_in_place(&self, header: &FrameHeader) -> Option<&[u8]> {
         let size = padded(header.body_size as usize);
-        let bytes = self.held.view(HEADER_SIZE, size).chunks().next()?;
-        let aligned = bytes.as_ptr().addr().is_multiple_of(FRAME_ALIGN);
-        (aligned && bytes.len() == size).then_some(bytes)
+        let bytes = self.held.front().get(HEADER_SIZE..HEADER_SIZE + size);
+        bytes.filter(|it| it.as_ptr().addr().is_multiple_of(FRAME_ALIGN))
     }
 
     /// The body with its padding, after `collect_body`.
@@ -484,30 +493,10 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         self.body_in_place(header).unwrap_or(&self.scratch)
     }
 
-    fn check_body(&self, header: &FrameHeader) -> Result<(), Refusal> {
-        let (body, padding) = self.body(header).split_at(header.body_size as usize);
-        let (named, found) = (header.body_sum, crc32c(body));
-        if named != found {
-            return Err(Refusal::BodySum {
-                kind: header.kind,
-                named,
-                found,
-            });
-        }
-        if padding.iter().any(|byte| *byte != 0) {
-            return Err(Refusal::ReservedBits {
-                place: Reserved::BodyPadding,
-            });
-        }
-        Ok(())
-    }
-
     fn check_payload_padding(&self, header: &FrameHeader) -> Result<(), Refusal> {
         let size = header.payload_size as usize;
-        let padding = self
-            .held
-            .view(self.payload_at(header) + size, padded(size) - size);
-        if padding.chunks().flatten().any(|byte| *byte != 0) {
+        let padding = || self.held.view(self.payload_at(header) + size, padded(size) - size);
+        if size < padded(size) && !padding().chunks().all(is_zero) {
             return Err(Refusal::ReservedBits {
                 place: Reserved::PayloadPadding,
             });
@@ -523,6 +512,30 @@ impl<C: AsRef<[u8]>> Assembler<C> {
             .view(self.payload_at(&header), header.payload_size as usize);
         Frame::new(header, body, payload)
     }
+}
+
+
+    fn check_body(header: &FrameHeader, padded: &[u8]) -> Result<(), Refusal> {
+        let (body, padding) = padded.split_at(header.body_size as usize);
+        let (named, found) = (header.body_sum, crc32c(body));
+        if named != found {
+            return Err(Refusal::BodySum {
+                kind: header.kind,
+                named,
+                found,
+            });
+        }
+        if !is_zero(padding) {
+            return Err(Refusal::ReservedBits {
+                place: Reserved::BodyPadding,
+            });
+        }
+        Ok(())
+    }
+
+/// Padding is short, and a comparison with zeros is cheaper than a loop.
+fn is_zero(bytes: &[u8]) -> bool {
+    bytes == &[0; FRAME_ALIGN][..bytes.len()]
 }
 
 #[cfg(test)]

@@ -169,8 +169,22 @@ impl<C: AsRef<[u8]>> Held<C> {
         }
     }
 
+    /// The first bytes that are contiguous.
+    #[inline]
+    pub(super) fn front(&self) -> &[u8] {
+        (self.segments.front()).map_or(&[], |it| &it.bytes()[self.skip..])
+    }
+
     /// `size` bytes from `at` on; all of them must be there.
+    #[inline]
     pub(super) fn view(&self, at: usize, size: usize) -> Payload<'_> {
+        match self.front().get(at..at + size) {
+            Some(bytes) => Payload::from(bytes),
+            None => self.view_scattered(at, size),
+        }
+    }
+
+    fn view_scattered(&self, at: usize, size: usize) -> Payload<'_> {
         assert!(at + size <= self.size);
         if size == 0 {
             return Payload::from(&[][..]);

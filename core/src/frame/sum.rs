@@ -8,7 +8,45 @@ use crc_fast::{CrcAlgorithm, Digest};
 #[must_use]
 #[inline]
 pub fn crc32c(bytes: &[u8]) -> u32 {
-    crc_fast::crc32_iscsi(bytes)
+    match bytes.len() {
+        ..=SHORT_SIZE => crc_fast::crc32_iscsi(bytes),
+        _ => resume(0, bytes),
+    }
+}
+
+/// Up to this size, the library uses the processor's instruction without any set-up.
+const SHORT_SIZE: usize = 256;
+
+/// The checksum of `bytes`, after bytes whose checksum is `value`.
+fn resume(mut value: u32, mut bytes: &[u8]) -> u32 {
+    if bytes.len() <= 3 * SHORT_SIZE {
+        // A CRC continues from a value if that is added to the next four bytes.
+        while bytes.len() >= 4 {
+            let (part, rest) = bytes.split_at(bytes.len().min(SHORT_SIZE));
+            let mut copy;
+            let part = match value {
+                0 => part,
+                _ => {
+                    copy = [0; SHORT_SIZE];
+                    copy[..part.len()].copy_from_slice(part);
+                    let first = copy.first_chunk_mut().expect("it has four bytes");
+                    *first = (u32::from_le_bytes(*first) ^ value).to_le_bytes();
+                    &copy[..part.len()]
+                }
+            };
+            (value, bytes) = (crc_fast::crc32_iscsi(part), rest);
+        }
+    }
+    match value {
+        _ if bytes.is_empty() => value,
+        0 => crc_fast::crc32_iscsi(bytes),
+        // A `Digest` takes a few hundred bytes to set up.
+        _ => {
+            let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, (!value).into());
+            digest.update(bytes);
+            digest.finalize() as u32
+        }
+    }
 }
 
 /// The CRC-32C of a concatenation, from the checksums of its two parts. `size` is the second part's length.
@@ -41,14 +79,8 @@ impl Sum {
     #[inline]
     pub fn update(&mut self, bytes: &[u8]) {
         self.value = match self.value {
-            // A `Digest` takes a few hundred bytes to set up, and most inputs are a single slice.
             0 => crc32c(bytes),
-            value => {
-                let mut digest =
-                    Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, (!value).into());
-                digest.update(bytes);
-                digest.finalize() as u32
-            }
+            value => resume(value, bytes),
         };
     }
 

@@ -203,6 +203,15 @@ impl Raft {
         self.maybe_begin_round(out);
     }
 
+    /// Whether [`Raft::flush`] may have an effect.
+    pub(crate) fn needs_flush(&self) -> bool {
+        let RoleState::Leader(leader) = &self.role else {
+            return false;
+        };
+        let last = self.tail.last_index();
+        leader.progresses().any(|it| it.next() <= last) || leader.reads.is_waiting()
+    }
+
     /// This group's part of the heartbeat; `None` unless this node leads.
     #[must_use]
     pub fn beat(&self) -> Option<Beat> {

@@ -8,6 +8,7 @@ use super::reader::{Origin, ReadBuffer};
 use super::replicas::decode_message;
 use super::requests::RequestKind;
 use super::transfer::Incoming;
+use super::upkeep::Need;
 use super::{Shard, Shutdown};
 use crate::bugs::{self, Bug};
 use crate::frame::status_request::Wish;
@@ -22,10 +23,14 @@ use crate::topology::CATALOG;
 impl Shard {
     /// Handles one input. `now` must not decrease.
     pub fn step(&mut self, now: Nanos, input: Input<'_>, effects: &mut Effects) {
-        if matches!(input, Input::Performed) {
-            return self.cx.stages.on_performed(now);
-        }
-        self.enter(now, effects, |shard| shard.on_input(input));
+        let need = match input {
+            Input::Performed => return self.cx.stages.on_performed(now),
+            Input::TurnEnd if self.is_turn_short(now) => {
+                return self.enter_for(Need::ShortTurn, now, effects, Self::on_short_turn_end);
+            }
+            _ => Need::of(&input),
+        };
+        self.enter_for(need, now, effects, |shard| shard.on_input(input));
     }
 
     /// Like [`step`](Self::step), for a version 2 message on an accepted connection.
@@ -37,7 +42,11 @@ impl Shard {
         message: &v2::Message,
         effects: &mut Effects,
     ) {
-        self.enter(now, effects, |shard| shard.on_v2(connection, message));
+        let need = match message {
+            v2::Message::FollowerTimes(_) => Need::ShortTurn,
+            _ => Need::Visit,
+        };
+        self.enter_for(need, now, effects, |shard| shard.on_v2(connection, message));
     }
 
     /// Runs a handler with the caller's time and effect list, then routes its events.
@@ -47,12 +56,28 @@ impl Shard {
         effects: &mut Effects,
         handler: impl FnOnce(&mut Self) -> T,
     ) -> T {
+        self.enter_for(Need::Visit, now, effects, handler)
+    }
+
+    fn enter_for<T>(
+        &mut self,
+        need: Need,
+        now: Nanos,
+        effects: &mut Effects,
+        handler: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        if need != Need::ShortTurn {
+            self.upkeep.short_until = Nanos(0);
+        }
+        let is_deferred = need != Need::Visit && self.may_defer();
+        self.replicas.groups.defer_waking(is_deferred);
         if std::mem::replace(&mut self.cx.now, now) != now {
             self.cx.stages.on_wake(now, self.cx.deadline);
         }
         std::mem::swap(&mut self.cx.effects, effects);
         let result = handler(self);
         self.route_events();
+        self.replicas.groups.defer_waking(false);
         std::mem::swap(&mut self.cx.effects, effects);
         result
     }
@@ -185,6 +210,7 @@ impl Shard {
         let message = match admitted.and_then(|()| frame.message()) {
             Ok(message) => message,
             Err(refusal) => {
+                self.upkeep.short_until = Nanos(0);
                 self.peers().on_stream_refused(connection, &refusal);
                 return;
             }
@@ -253,7 +279,13 @@ impl Shard {
             let Some(slot) = self.slot_for(connection, kind, group, request) else {
                 return;
             };
-            self.replication().challenge_leader(group);
+            if !self.replicas.groups[slot].raft().is_leader() {
+                if matches!(kind, RequestKind::Append) {
+                    // Its election timer may change.
+                    self.replicas.groups.wake(slot);
+                }
+                self.replication().challenge_leader(group);
+            }
             return match message {
                 Message::Append(body) => {
                     if let Some(mut refusal) =

@@ -99,10 +99,7 @@ impl Shard {
     /// Whether all groups sleep.
     #[cfg(test)]
     pub(crate) fn is_asleep(&self) -> bool {
-        self.replicas
-            .groups
-            .next_awake(&mut Default::default())
-            .is_none()
+        self.replicas.groups.are_all_asleep()
     }
 
     /// Panics if a component's invariant or limit is broken.
@@ -128,6 +125,7 @@ impl Shard {
         for slot in groups.slots() {
             let floor = self.storage.writer(slot).evictable_from(&groups[slot]);
             if let Some(sleep) = groups.sleep_of(slot)
+                && !groups.is_unreviewed(slot)
                 && floor.is_none_or(|lsn| lsn >= below)
             {
                 // No timer is due at time 0, so only work that does not depend on time shows.

@@ -47,6 +47,7 @@ mod storage;
 mod topology;
 mod transfer;
 mod turn;
+mod upkeep;
 
 #[doc(inline)]
 pub use crate::topology::{LogName, Retention, Voter};
@@ -105,6 +106,7 @@ pub struct Shard {
     gathers_until: Option<Nanos>,
     reports: Vec<Report>,
     lifecycle: lifecycle::Lifecycle,
+    upkeep: upkeep::Upkeep,
 }
 
 /// The phases of a graceful shutdown. Pending appends finish before the handover, which would make
@@ -267,7 +269,7 @@ impl Shard {
     #[doc(hidden)]
     pub fn rebalance(&mut self) {
         self.replication.balancer.force(self.cx.now);
-        self.cx.deadline = self.cx.now;
+        (self.cx.deadline, self.upkeep.short_until) = (self.cx.now, self.cx.now);
     }
 
     /// The nodes that share a log with this shard, in ascending order. The caller links to these.

@@ -223,6 +223,7 @@ impl Shard {
             shutdown: Shutdown::Running,
             checked_version: 0,
             gathers_until: None,
+            upkeep: Default::default(),
         };
         shard.peers().update_links();
         for group in held {

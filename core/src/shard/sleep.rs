@@ -32,7 +32,7 @@ impl Shard {
     }
 
     /// Updates a sleeping group's timeouts and peer liveness, and wakes it only if it has work.
-    fn recheck(&mut self, slot: Slot) {
+    pub(super) fn recheck(&mut self, slot: Slot) {
         let now = self.cx.now;
         if self.replicas.groups.sleep_of(slot).is_none() {
             return;

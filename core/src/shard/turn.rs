@@ -41,11 +41,38 @@ impl Shard {
         self.replicas().on_journal_durable(durable);
         self.route_events();
         self.replicas().release_held(durable);
+        // The rest is no part of an append.
+        self.replicas.groups.defer_waking(false);
         self.storage().settle_relocated(durable);
         self.repair().settle_repairs(durable);
-        self.repair().settle_gaps(durable);
-        self.storage().on_checkpoints_durable(durable);
-        self.storage().remove_segments(durable);
+        if !self.is_turn_short(now) {
+            self.repair().settle_gaps(durable);
+            self.storage().on_checkpoints_durable(durable);
+            self.storage().remove_segments(durable);
+        }
+    }
+
+    pub(super) fn on_short_turn_end(&mut self) {
+        self.replicas().close_block();
+        self.flush_groups();
+        if !self.keeps_gathering() {
+            self.replicas.journal.seal();
+            self.send_replicates();
+        }
+        self.store_sealed();
+        self.finish_turn();
+        let own = earliest([self.requests.deadline(), self.gathers_until]);
+        self.cx.deadline = match self.replicas.groups.are_all_asleep() {
+            true => own.map_or(self.upkeep.short_until, |it| it.min(self.upkeep.short_until)),
+            false => self.cx.now,
+        };
+    }
+
+    fn finish_turn(&mut self) {
+        self.requests().release_acks();
+        self.requests.end_turn();
+        self.replicas.groups.deactivate_flushed();
+        self.cx.stages.on_turn_end();
     }
 
     /// Timers fire only here, after all inputs, so a late loop does not take its own delay for a
@@ -65,20 +92,26 @@ impl Shard {
         self.replication().answer_vote_requests();
         self.route_events();
         self.peers().retune();
+        self.replicas.groups.defer_waking(self.may_defer());
         self.replicas().close_block();
+        self.replicas.groups.defer_waking(false);
         self.advance_lifecycle();
         self.wake_due();
+        self.review_groups();
         self.advance_groups();
         self.advance_shutdown();
         self.advance_background();
         self.flush_groups();
+        self.replication().report_terms();
+        if self.peers.liveness.take_heartbeat_due(now) {
+            self.replication().send_heartbeats();
+        }
         self.seal_and_send();
         self.reader().end_turn();
         self.route_events();
-        self.requests().release_acks();
-        self.requests.end_turn();
-        self.cx.stages.on_turn_end();
-        self.cx.deadline = self.next_deadline();
+        self.finish_turn();
+        let deadline = self.next_deadline();
+        self.plan_upkeep(deadline);
     }
 
     fn advance_groups(&mut self) {
@@ -149,28 +182,36 @@ impl Shard {
     /// Lets each changed group decide what to send.
     fn flush_groups(&mut self) {
         let now = self.cx.now;
+        self.replicas.groups.defer_waking(self.may_defer());
         let mut cursor = Cursor::default();
-        while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
-            if self.replicas.groups[slot].is_dirty() {
-                self.replicas()
-                    .notify_raft(slot, |raft, out| raft.flush(now, out));
-                self.route_events();
+        while let Some(slot) = self.replicas.groups.next_active(&mut cursor) {
+            let group = &self.replicas.groups[slot];
+            if group.is_dirty() {
+                if group.raft().needs_flush() {
+                    self.replicas()
+                        .notify_raft(slot, |raft, out| raft.flush(now, out));
+                    self.route_events();
+                }
                 self.replicas.groups[slot].on_flushed();
             }
         }
-        self.replication().report_terms();
-        if self.peers.liveness.take_heartbeat_due(now) {
-            self.replication().send_heartbeats();
-        }
+        self.replicas.groups.defer_waking(false);
+    }
+
+    fn send_replicates(&mut self) {
+        self.replicas.groups.defer_waking(self.may_defer());
+        self.replication().send_replicates();
+        self.replicas.groups.defer_waking(false);
+        self.route_events();
     }
 
     /// Whether the open write batch waits for the write in flight. Each batch is padded to a sector, so a fast
     /// stream of small ones would keep its file from being linked. Readers cannot see an open batch.
     fn keeps_gathering(&mut self) -> bool {
         let (now, journal) = (self.cx.now, &self.replicas.journal);
-        let gathers = self.cx.pace.journal_rate() >= GATHER_RATE_MIN
-            && journal.is_writing()
+        let gathers = journal.is_writing()
             && (1..GATHER_SIZE).contains(&journal.open_size())
+            && self.cx.pace.journal_rate() >= GATHER_RATE_MIN
             && !self.reader.is_reading()
             && self.transfer.deadline().is_none();
         let until = self.gathers_until.unwrap_or(now.after(GATHER_TIME_MAX));
@@ -186,8 +227,7 @@ impl Shard {
         self.replicas.journal.seal();
         self.repair().advance_scrub();
         self.replication().report_takeovers();
-        self.replication().send_replicates();
-        self.route_events();
+        self.send_replicates();
         if self.replicas.journal.is_writing() {
             self.replicas.note_write(self.cx.now);
         }
@@ -198,8 +238,7 @@ impl Shard {
             has_sent = true;
         }
         if has_sent {
-            self.replication().send_replicates();
-            self.route_events();
+            self.send_replicates();
         }
         self.store_sealed();
     }
@@ -231,8 +270,6 @@ impl Shard {
             self.repair.deadline(),
             self.replication.deadline(),
         ]);
-        others
-            .map_or(groups, |others| groups.min(others))
-            .max(self.cx.now)
+        others.map_or(groups, |others| groups.min(others))
     }
 }

@@ -10,7 +10,6 @@ use super::{EventLoop, Job, Write};
 use crate::disk::files::{RebuildRequest, RebuildStep};
 use crate::failure::NodeFailure;
 use crate::pipe::Carrier;
-use crate::transport::stream;
 
 impl EventLoop {
     /// Performs all effects, then submits the queued sends.
@@ -28,8 +27,10 @@ impl EventLoop {
                 break;
             }
         }
-        self.files.store_next();
-        self.files.packer.advance(now);
+        if self.upkeep_at <= now {
+            self.files.store_next();
+            self.files.packer.advance(now);
+        }
         self.router
             .flush(|to, envelope| self.mesh.send(to, envelope));
         self.connections.regulate(now, &self.router, &mut self.ring);
@@ -140,6 +141,7 @@ impl EventLoop {
                     position,
                     size,
                 };
+                self.upkeep_at = Nanos(0);
                 self.read(now, read);
             }
         }
@@ -163,6 +165,9 @@ impl EventLoop {
             sent_pipes,
             ..
         } = self;
+        if !connections.has_ready() {
+            return;
+        }
         let mut ready = connections.take_ready();
         for id in ready.drain(..) {
             let Some(connection) = connections.find(id) else {
@@ -192,25 +197,13 @@ impl EventLoop {
         let Self {
             peers, ring, batch, ..
         } = self;
-        for id in peers.ids() {
-            let link = peers.link(id);
-            let generation = link.generation;
-            let Some(socket) = link.socket().cloned() else {
-                continue;
-            };
-            if !stream::is_ready(Some(&socket), &link.outbox) {
-                continue;
-            }
+        peers.for_each_ready(|lane, link| {
             link.outbox.take_encrypted(now, link.tls.as_mut(), batch);
-            if batch.is_empty() {
-                continue;
+            if let Some(socket) = link.socket().filter(|_| !batch.is_empty()) {
+                let generation = link.generation;
+                let token = Job::LinkSend { lane, generation }.token();
+                ring.send(token, socket, batch.drain(..));
             }
-            let token = Job::LinkSend {
-                lane: id,
-                generation,
-            }
-            .token();
-            ring.send(token, &socket, batch.drain(..));
-        }
+        });
     }
 }

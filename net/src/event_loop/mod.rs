@@ -179,6 +179,8 @@ pub(crate) struct EventLoop {
     pub(crate) needs_descriptor: bool,
     /// When to check connection timeouts next.
     pub(crate) sweep_at: Nanos,
+    /// When links, files and reads need attention. It is 0 until a full turn has worked that out.
+    upkeep_at: Nanos,
     /// When to update the shard's wall-clock time next.
     date_at: Nanos,
     board: Arc<Board>,
@@ -227,6 +229,7 @@ impl EventLoop {
             accept_at: None,
             needs_descriptor: false,
             sweep_at: Nanos(0),
+            upkeep_at: Nanos(0),
             date_at: Nanos(0),
             board: network.board,
             security: network.security,
@@ -248,17 +251,23 @@ impl EventLoop {
             return self.drain_writes(&mut completions);
         }
         self.accept_at = Some(Nanos(0));
+        self.shard.defer_upkeep();
+        self.ring.batch_send_completions();
         // Opening may have consumed the wake-up for something in the mesh.
         self.ring.waker().wake();
         let mut stop_by = None;
         loop {
             let now = clock::now();
             self.shard.step(now, Input::Performed, &mut self.effects);
-            self.dial_due(now);
+            if self.upkeep_at <= now {
+                self.dial_due(now);
+                self.upkeep_at = self.next_upkeep(now);
+            }
             let sleep = self.sleep(now);
             self.ring.submit_and_wait(Some(sleep), &mut completions)?;
-            self.queued = self.mesh.queued();
-            if completions.iter().any(|it| it.token == Token::WAKER) {
+            // The ring lists a wake-up first.
+            if completions.first().is_some_and(|it| it.token == Token::WAKER) {
+                self.queued = self.mesh.queued();
                 self.connections.poll_pipes(&mut self.ready_pipes);
             }
             let now = clock::now();
@@ -273,27 +282,38 @@ impl EventLoop {
             if !is_turn && !self.sleep(now).is_zero() {
                 continue;
             }
-            self.evict_silent(now);
-            self.report_stored(now)?;
-            self.report_links(now)?;
-            self.report_packed(now)?;
-            self.report_rebuilds(now)?;
-            self.files.on_removed(now)?;
-            self.retry_reads(now);
-            self.follow_moves();
-            self.peers.refresh_addresses(now, &mut self.notices);
-            self.sweep(now);
-            self.update_date(now);
+            if self.upkeep_at <= now || !self.shard.is_turn_short(now) {
+                self.upkeep(now)?;
+            }
             self.shard.step(now, Input::TurnEnd, &mut self.effects);
             self.expand();
             self.send_cold_reads(now);
             self.perform(now)?;
-            self.send_events();
-            let is_gone = self.shard.is_gone() && !self.connections.is_closing_any();
-            if stop_by.is_some_and(|by| is_gone || by <= now) {
+            if self.upkeep_at <= now {
+                self.send_events();
+            }
+            let is_gone = || self.shard.is_gone() && !self.connections.is_closing_any();
+            if stop_by.is_some_and(|by| is_gone() || by <= now) {
                 return self.drain_writes(&mut completions);
             }
         }
+    }
+
+    /// The work that a turn skips if it has had only appends.
+    fn upkeep(&mut self, now: Nanos) -> Result<(), NodeFailure> {
+        self.upkeep_at = Nanos(0);
+        self.evict_silent(now);
+        self.report_stored(now)?;
+        self.report_links(now)?;
+        self.report_packed(now)?;
+        self.report_rebuilds(now)?;
+        self.files.on_removed(now)?;
+        self.retry_reads(now);
+        self.follow_moves();
+        self.peers.refresh_addresses(now, &mut self.notices);
+        self.sweep(now);
+        self.update_date(now);
+        Ok(())
     }
 
     /// Makes the recovered journal durable before any connection is accepted. Returns false if the
@@ -340,33 +360,33 @@ impl EventLoop {
         }
     }
 
+    fn next_upkeep(&self, now: Nanos) -> Nanos {
+        let deadlines = [
+            self.peers.deadline(),
+            self.accept_at,
+            self.reads.deadline(),
+            self.files.packer.deadline(),
+        ];
+        let latest = now.after(Nanos(SLEEP_MAX.as_nanos() as u64));
+        deadlines.into_iter().flatten().fold(latest, Nanos::min)
+    }
+
     /// Time until the next deadline.
     fn sleep(&self, now: Nanos) -> Duration {
-        let mut deadline = self.shard.deadline();
-        if let Some(redial) = self.peers.deadline() {
-            deadline = deadline.min(redial);
-        }
-        if let Some(accept_at) = self.accept_at {
-            deadline = deadline.min(accept_at);
-        }
-        if let Some(retry_at) = self.reads.deadline() {
-            deadline = deadline.min(retry_at);
-        }
-        if let Some(due) = self.files.packer.deadline() {
-            deadline = deadline.min(due);
-        }
+        let mut deadline = self.shard.deadline().min(self.upkeep_at);
         if let Some(resume_at) = self.connections.deadline() {
             deadline = deadline.min(resume_at);
         }
         if self.router.has_backlog() {
             deadline = deadline.min(now.after(BACKLOG_RETRY));
         }
-        Duration::from_nanos(deadline.since(now).0).min(SLEEP_MAX)
+        Duration::from_nanos(deadline.since(now).0)
     }
 
     /// Returns whether a turn is needed. A completed send with nothing else queued needs none.
     fn on_completion(&mut self, now: Nanos, completion: Completion) -> Result<bool, NodeFailure> {
         if completion.token == Token::WAKER {
+            self.upkeep_at = Nanos(0);
             if self.shard.is_open() {
                 self.read_mesh(now);
                 self.read_pipes(now);
@@ -378,7 +398,15 @@ impl EventLoop {
             more,
             result,
         } = completion;
-        match Job::of(token) {
+        let job = Job::of(token);
+        let is_for_appends = matches!(
+            job,
+            Job::Receive(_) | Job::Send(_) | Job::LinkSend { .. } | Job::Write(Write::Journal { .. })
+        );
+        if !is_for_appends || result.is_err() {
+            self.upkeep_at = Nanos(0);
+        }
+        match job {
             Job::Accept => self.on_accepted(now, more, result),
             Job::Receive(id) => self.on_received(now, id, more, result),
             Job::Send(id) => return Ok(self.on_sent(now, id, result.is_ok())),

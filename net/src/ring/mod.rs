@@ -80,6 +80,12 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long `drop` lets peers acknowledge zero-copy sends before it resets their connections.
 const ZERO_COPY_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// A send up to this size almost always completes within the call that submits it.
+const INLINE_SEND_SIZE_MAX: u64 = 16 << 10;
+
+/// A wait counts on such sends only if it is this short, because one that blocks delays the next completion.
+const INLINE_WAIT_MAX: Duration = Duration::from_millis(5);
+
 /// Polls of the completion queue between two clock reads while spinning.
 const POLL_COUNT: u32 = 32;
 
@@ -162,6 +168,8 @@ pub struct Ring {
     )]
     spare: Vec<Box<Vectored>>,
     drained: Vec<RawCompletion>,
+    /// The small sends since the last wait, if their completions alone do not end the next.
+    inline_send_count: Option<usize>,
     regions: Regions,
     polled: Polled,
     thread: PhantomData<*const ()>,
@@ -211,6 +219,7 @@ impl Ring {
             spin: Spin::new(spin),
             spare: Vec::new(),
             drained: Vec::new(),
+            inline_send_count: None,
             regions: Regions::default(),
             polled: Polled::default(),
             thread: PhantomData,
@@ -230,6 +239,12 @@ impl Ring {
     #[must_use]
     pub fn waker(&self) -> Waker {
         self.wake_state.waker()
+    }
+
+    /// Lets a wait sleep through the completions of small sends, which saves a system call after each turn
+    /// that sends. Under epoll, those completions cost none.
+    pub(crate) fn batch_send_completions(&mut self) {
+        self.inline_send_count = (!matches!(self.engine, Engine::Epoll(_))).then_some(0);
     }
 
     /// Number of operations whose last completion has not been delivered.
@@ -285,17 +300,19 @@ impl Ring {
     /// Submits, and returns once something can be collected or `timeout` is over.
     fn wait(&mut self, now: Nanos, timeout: Option<Duration>) -> Result<(), RingError> {
         self.prepare_wait(now);
-        if timeout == Some(Duration::ZERO) || self.has_events() {
+        let sent = self.inline_send_count.as_mut().map_or(0, std::mem::take);
+        if timeout == Some(Duration::ZERO) || self.has_events(0) {
             return self.submit();
         }
         if self.is_polling(now) {
             return self.poll(now, timeout);
         }
         let mut timeout = timeout;
+        let sent = sent * usize::from(timeout.is_some_and(|it| it <= INLINE_WAIT_MAX));
         let span_ns = self.spin.next_span(now);
         if span_ns > 0 {
             self.submit()?;
-            if self.spin_poll(now, span_ns, timeout)? {
+            if self.spin_poll(now, span_ns, timeout, sent)? {
                 return Ok(());
             }
             timeout = timeout.map(|timeout| timeout.saturating_sub(span(now, clock::now())));
@@ -303,11 +320,12 @@ impl Ring {
         if !self.wake_state.prepare_sleep() {
             return self.submit();
         }
-        self.engine.submit_and_wait(1, timeout)
+        self.engine.submit_and_wait(1 + sent, timeout)
     }
 
-    fn has_events(&self) -> bool {
-        self.wake_state.is_notified() || self.engine.ready() > 0
+    /// Whether there is a wake-up, or more completions than those of `sent` sends.
+    fn has_events(&self, sent: usize) -> bool {
+        self.wake_state.is_notified() || self.engine.ready() > sent
     }
 
     /// Spins for at most `span_ns` and `timeout`. Returns whether a completion or wake-up arrived.
@@ -316,6 +334,7 @@ impl Ring {
         started: Nanos,
         span_ns: u64,
         timeout: Option<Duration>,
+        sent: usize,
     ) -> Result<bool, RingError> {
         let limit_ns = timeout.map_or(u64::MAX, nanos).min(span_ns);
         let mut yielded_at = started;
@@ -328,7 +347,7 @@ impl Ring {
                 rustix::thread::sched_yield();
                 yielded_at = clock::now();
                 let taken = yielded_at.since(before).0;
-                let events = self.has_events_after_task_work()?;
+                let events = self.has_events_after_task_work(sent)?;
                 if events && taken > HANDED_NS {
                     break (SpinEnd::Handed, yielded_at);
                 }
@@ -337,13 +356,13 @@ impl Ring {
                 }
             }
             for _ in 0..POLL_COUNT {
-                if self.has_events_after_task_work()? {
+                if self.has_events_after_task_work(sent)? {
                     break;
                 }
                 std::hint::spin_loop();
             }
             let now = clock::now();
-            if self.has_events() {
+            if self.has_events(sent) {
                 break (SpinEnd::Hit, now);
             }
             if now.since(started).0 >= limit_ns {
@@ -357,11 +376,11 @@ impl Ring {
 
     /// Like `has_events`, but first runs the kernel's pending task work. Makes a system call only if
     /// there is any.
-    fn has_events_after_task_work(&mut self) -> Result<bool, RingError> {
+    fn has_events_after_task_work(&mut self, sent: usize) -> Result<bool, RingError> {
         if self.engine.has_taskrun() {
             self.engine.submit_and_wait(0, None)?;
         }
-        Ok(self.has_events())
+        Ok(self.has_events(sent))
     }
 
     fn collect(&mut self, completions: &mut Vec<Completion>) {
@@ -376,7 +395,9 @@ impl Ring {
         let mut drained = std::mem::take(&mut self.drained);
         self.engine.drain(&mut drained);
         for raw in drained.drain(..) {
-            completions.extend(self.on_completion(raw));
+            if let Some(completion) = self.on_completion(raw) {
+                completions.push(completion);
+            }
         }
         self.drained = drained;
     }

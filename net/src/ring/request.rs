@@ -11,7 +11,7 @@ use super::flight::OperationId;
 use super::handle::{File, Socket};
 use super::op::{Cancelled, Operation, Read, ReceiveMode, Write, WriteMode};
 use super::vectored::{self, Vectored};
-use super::{Lever, Ring, Token};
+use super::{INLINE_SEND_SIZE_MAX, Lever, Ring, Token};
 
 /// Maximum size of one read, in bytes.
 pub const READ_SIZE_MAX: usize = 1 << 30;
@@ -90,11 +90,15 @@ impl Ring {
         buffers: impl IntoIterator<Item = Bytes>,
     ) -> OperationId {
         let data = self.load(buffers);
+        let zero_copy = self.zero_copy(socket, data.size());
+        if let Some(count) = &mut self.inline_send_count {
+            *count += usize::from(zero_copy.is_none() && data.size() <= INLINE_SEND_SIZE_MAX);
+        }
         self.launch(
             token,
             Operation::Send {
                 socket: socket.clone(),
-                zero_copy: self.zero_copy(socket, data.size()),
+                zero_copy,
                 data,
             },
         )

@@ -435,6 +435,17 @@ impl Peers {
         (0..count).flat_map(|peer| (0..LANES.len()).map(move |lane| LaneId { peer, lane }))
     }
 
+    /// Visits the links on which a send can start.
+    pub(crate) fn for_each_ready(&mut self, mut visit: impl FnMut(LaneId, &mut Link)) {
+        for (peer, links) in self.links.iter_mut().enumerate() {
+            for (lane, link) in links.iter_mut().enumerate() {
+                if !link.outbox.is_empty() && !link.outbox.is_sending() && link.socket().is_some() {
+                    visit(LaneId { peer, lane }, link);
+                }
+            }
+        }
+    }
+
     /// Looks up the names of peers to which a lane has failed, and applies the results. If a name
     /// does not resolve, its last addresses stay in use.
     pub(crate) fn refresh_addresses(&mut self, now: Nanos, notices: &mut Notices) {

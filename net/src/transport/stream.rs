@@ -7,7 +7,6 @@ use ringwood_core::frame::v2::batch::Packer;
 use ringwood_core::id::Nanos;
 use ringwood_core::shard::Outgoing;
 
-use crate::ring::Socket;
 use crate::security::Session;
 
 /// Slices of one gathered send: the kernel's bound on an iovec list.
@@ -81,14 +80,14 @@ impl Outbox {
 
     pub(crate) fn push(&mut self, frame: Outgoing) {
         self.size += frame.size();
-        let slices = std::iter::once(frame.head).chain(frame.payload);
-        let slices = slices.map(|bytes| Slice {
-            bytes,
-            ends_frame: false,
-        });
-        self.slices.extend(slices);
-        let last = self.slices.back_mut().expect("a frame has a head");
-        last.ends_frame = true;
+        let mut left = frame.payload.len();
+        let mut push = |bytes| {
+            let ends_frame = left == 0;
+            left = left.saturating_sub(1);
+            self.slices.push_back(Slice { bytes, ends_frame });
+        };
+        push(frame.head);
+        frame.payload.into_iter().for_each(push);
     }
 
     pub(crate) fn push_bytes(&mut self, bytes: Bytes) {
@@ -122,11 +121,14 @@ impl Outbox {
             return;
         }
         self.sending_since = now;
+        // A single frame gains nothing from a batch frame.
+        let is_single = self.slices.len() <= 2 && self.slices.front().is_some_and(|it| it.ends_frame == (self.slices.len() == 1));
+        let may_pack = self.may_pack && !is_single;
         while batch.len() < SEND_SLICE_COUNT_MAX {
             let Some(slice) = self.slices.front() else {
                 break;
             };
-            let is_head = self.may_pack && !self.is_within_frame;
+            let is_head = may_pack && !self.is_within_frame;
             let packed = is_head.then(|| Packer::frame_size(&slice.bytes)).flatten();
             let size = packed.unwrap_or(slice.bytes.len());
             if self.size_sending > 0 && self.size_sending + size > SEND_SIZE_MAX {
@@ -202,12 +204,6 @@ impl Outbox {
         self.size = 0;
         self.size_sending = 0;
     }
-}
-
-/// Whether a send can start now.
-#[must_use]
-pub(crate) fn is_ready(socket: Option<&Socket>, outbox: &Outbox) -> bool {
-    socket.is_some() && !outbox.is_empty() && !outbox.is_sending()
 }
 
 #[cfg(test)]

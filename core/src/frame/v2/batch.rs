@@ -85,7 +85,14 @@ impl Packer {
     }
 
     /// Ends the batch. A single frame stays as it is.
+    #[inline]
     pub fn finish(&mut self, out: &mut impl Extend<Bytes>) {
+        if !self.heads.is_empty() {
+            self.write(out);
+        }
+    }
+
+    fn write(&mut self, out: &mut impl Extend<Bytes>) {
         let body_size = std::mem::take(&mut self.body_size);
         if self.heads.len() < 2 {
             let head = self.heads.pop();

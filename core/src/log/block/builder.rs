@@ -153,7 +153,7 @@ impl BlockBuilder {
         header: &AppendHeader,
         payload: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(), BlockError> {
-        run.put_slice(&header.write());
+        run.extend_from_slice(&header.write());
         let start = run.len();
         let size = header.payload_size as usize;
         let mut sum = Sum::new();
@@ -163,7 +163,7 @@ impl BlockBuilder {
                 return Err(BlockError::PayloadSize);
             }
             sum.update(chunk);
-            run.put_slice(chunk);
+            run.extend_from_slice(chunk);
         }
         if run.len() - start != size {
             return Err(BlockError::PayloadSize);

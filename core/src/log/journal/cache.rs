@@ -23,6 +23,9 @@ impl Cache {
     }
 
     pub(crate) fn run(&self, lsn: Lsn) -> Option<&Bytes> {
+        if let Some((_, newest)) = self.runs.back().filter(|it| it.0 == lsn) {
+            return Some(newest);
+        }
         let at = self.runs.binary_search_by_key(&lsn, |(lsn, _)| *lsn).ok()?;
         Some(&self.runs[at].1)
     }

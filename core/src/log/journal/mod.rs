@@ -28,7 +28,7 @@ mod writes;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 
 use self::arena::{Arenas, Region};
 use self::cache::Cache;
@@ -376,7 +376,7 @@ impl Journal {
         self.make_copy_room(&block.header)?;
         let run = self.arenas.current();
         let at = run.len();
-        block.bytes.chunks().for_each(|chunk| run.put_slice(chunk));
+        block.bytes.chunks().for_each(|chunk| run.extend_from_slice(chunk));
         if let Err(error) = Block::check(&run[at..]) {
             run.truncate(at);
             return Some(Err(error));
@@ -415,7 +415,7 @@ impl Journal {
     fn put_block(&mut self, block: &Block<'_>, origin: BlockOrigin) -> Entry {
         let run = self.arenas.current();
         let at = run.len();
-        run.put_slice(block.bytes());
+        run.extend_from_slice(block.bytes());
         self.count_block(block.header(), at, origin)
     }
 
@@ -540,7 +540,7 @@ impl Journal {
     }
 
     fn put_item(&mut self, item: &[u8]) -> Lsn {
-        self.arenas.current().put_slice(item);
+        self.arenas.current().extend_from_slice(item);
         let run = self.open.as_mut().expect("items are put into an open run");
         run.items_sum.update(item);
         run.item_count += 1;

@@ -15,7 +15,7 @@ use bytes::{BufMut, BytesMut};
 use super::flush::{FLUSH_HEADER_SIZE, Flush, Item};
 use crate::id::{GroupId, Index, Lsn};
 use crate::limits::SECTOR_SIZE;
-use crate::log::block::fields::{all_zero, round_up, u32_at, u64_at};
+use crate::log::block::fields::{all_zero, put_u32, put_u64, round_up, u32_at, u64_at};
 use crate::log::block::item::{
     ITEM_ALIGN, ITEM_HEADER_SIZE, ItemError, ItemHeader, ItemKind, check_sum, stamp_sum,
 };
@@ -147,7 +147,8 @@ impl Summary {
     pub(crate) fn write(&self, out: &mut BytesMut) {
         let size = round_up(ENDS_AT + self.ends.len() * END_SIZE, ITEM_ALIGN);
         let at = out.len();
-        out.put_bytes(0, ITEM_HEADER_SIZE);
+        out.put_bytes(0, size);
+        let bytes = &mut out[at..];
         let header = ItemHeader {
             size: size as u32,
             kind: ItemKind::Summary,
@@ -156,18 +157,16 @@ impl Summary {
             sum: 0,
             group: GroupId(0),
         };
-        header.write(&mut out[at..]);
-        out.put_u64_le(self.lsn.0);
-        out.put_u32_le(self.ends.len() as u32);
-        out.put_u32_le(0);
-        for end in &self.ends {
-            out.put_u32_le(end.group.0);
-            out.put_u32_le(end.sum);
-            out.put_u64_le(end.first.0);
-            out.put_u64_le(end.last.0);
+        header.write(bytes);
+        put_u64(bytes, ITEM_HEADER_SIZE, self.lsn.0);
+        put_u32(bytes, ITEM_HEADER_SIZE + 8, self.ends.len() as u32);
+        for (end, bytes) in self.ends.iter().zip(bytes[ENDS_AT..].as_chunks_mut::<END_SIZE>().0) {
+            put_u32(bytes, 0, end.group.0);
+            put_u32(bytes, 4, end.sum);
+            put_u64(bytes, 8, end.first.0);
+            put_u64(bytes, 16, end.last.0);
         }
-        out.put_bytes(0, at + size - out.len());
-        stamp_sum(&mut out[at..]);
+        stamp_sum(bytes);
     }
 
     /// Reads and checks the item at the start of `bytes`, which may be longer.

@@ -230,7 +230,15 @@ impl Tail {
 
     /// The highest durable index, given that the journal is durable below `durable`.
     #[must_use]
+    #[inline]
     pub fn durable_index(&self, durable: Lsn) -> Index {
+        match self.last().is_none_or(|it| it.place.lsn < durable) {
+            true => self.last_index(),
+            false => self.search_durable(durable),
+        }
+    }
+
+    fn search_durable(&self, durable: Lsn) -> Index {
         // Relocation reorders the LSNs of durable entries, but these still form a prefix.
         let is_durable = |slot: &Slot| slot.entry.place.lsn < durable;
         // Usually only the last few entries are in flight.

@@ -5,6 +5,7 @@ use bytes::{Bytes, BytesMut};
 use crate::InlineVec;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::Body;
+use crate::frame::peer::AppendEntries;
 use crate::frame::v2;
 use crate::frame::writer::{FrameWriter, PayloadClaim};
 use crate::id::ClusterId;
@@ -19,6 +20,8 @@ pub(crate) struct Encoder {
     tag: ClusterTag,
     writer: FrameWriter,
     buffer: BytesMut,
+    /// The last AppendEntries, with its payload's size and its head.
+    last: Option<((AppendEntries, usize), Bytes)>,
 }
 
 impl Encoder {
@@ -28,6 +31,7 @@ impl Encoder {
             tag,
             writer: FrameWriter::new(tag),
             buffer: BytesMut::with_capacity(BUFFER_SIZE),
+            last: None,
         }
     }
 
@@ -42,6 +46,18 @@ impl Encoder {
         }
     }
 
+    /// Followers that are up to date get the same frame, which is encoded once.
+    pub(crate) fn append_entries(&mut self, body: AppendEntries, payload: InlineVec<Bytes>) -> Outgoing {
+        let key = (body, payload.iter().map(Bytes::len).sum());
+        if let Some((_, head)) = self.last.as_ref().filter(|it| it.0 == key) {
+            let head = head.clone();
+            return Outgoing { head, payload };
+        }
+        let frame = self.frame_with_blocks(&body, payload);
+        self.last = Some((key, frame.head.clone()));
+        frame
+    }
+
     /// Encodes a frame without copying its payload.
     pub(crate) fn frame_with_blocks<B: Body>(
         &mut self,
@@ -54,6 +70,8 @@ impl Encoder {
             "blocks are padded, so no padding follows them"
         );
         if self.buffer.capacity() < BUFFER_SIZE / 8 {
+            // The buffer is reused if no frame refers to it.
+            self.last = None;
             self.buffer.reserve(BUFFER_SIZE);
         }
         let claim = PayloadClaim {

@@ -123,6 +123,7 @@ impl<T> std::ops::IndexMut<Slot> for SlotMap<T> {
 pub(crate) struct SlotSet {
     bits: Vec<u64>,
     generations: Vec<u32>,
+    len: u64,
 }
 
 /// A position in a [`SlotSet`]. The set may change between two steps.
@@ -130,8 +131,26 @@ pub(crate) struct SlotSet {
 pub(crate) struct Cursor(usize);
 
 impl SlotSet {
+    pub(crate) fn len(&self) -> u64 {
+        self.len
+    }
+
+    #[inline]
+    pub(crate) fn contains(&self, slot: Slot) -> bool {
+        let mask = self.bits.get(slot.index as usize / 64);
+        mask.is_some_and(|mask| mask >> (slot.index % 64) & 1 == 1)
+    }
+
+    #[inline]
     pub(crate) fn insert(&mut self, slot: Slot) {
+        if !self.contains(slot) || self.generations[slot.index as usize] != slot.generation {
+            self.add(slot);
+        }
+    }
+
+    fn add(&mut self, slot: Slot) {
         let index = slot.index as usize;
+        self.len += u64::from(!self.contains(slot));
         if index >= self.generations.len() {
             self.bits.resize(index / 64 + 1, 0);
             self.generations.resize(index + 1, 0);
@@ -144,11 +163,16 @@ impl SlotSet {
     pub(crate) fn remove(&mut self, slot: Slot) -> bool {
         let bit = 1 << (slot.index % 64);
         let mask = self.bits.get_mut(slot.index as usize / 64);
-        mask.is_some_and(|mask| std::mem::replace(mask, *mask & !bit) & bit != 0)
+        let was_in = mask.is_some_and(|mask| std::mem::replace(mask, *mask & !bit) & bit != 0);
+        self.len -= u64::from(was_in);
+        was_in
     }
 
     #[inline]
     pub(crate) fn next(&self, cursor: &mut Cursor) -> Option<Slot> {
+        if self.len == 0 {
+            return None;
+        }
         let mut at = cursor.0 / 64;
         let mut mask = self.bits.get(at)? & (u64::MAX << (cursor.0 % 64));
         while mask == 0 {
@@ -180,6 +204,9 @@ impl SlotQueue {
         let index = slot.index as usize;
         if index >= self.positions.len() {
             self.positions.resize(index + 1, None);
+        }
+        if self.positions[index].is_some_and(|at| self.heap[at as usize] == (key, slot)) {
+            return;
         }
         match (self.positions[index].take(), key) {
             (None, Self::NEVER) => {}

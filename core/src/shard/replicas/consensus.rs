@@ -49,11 +49,15 @@ impl Replicas<'_> {
     }
 
     fn call_raft(&mut self, slot: Slot, lsn: Lsn, call: impl FnOnce(&mut Raft, &mut Outbox)) {
-        self.replicas
-            .quiescence
-            .apply_to(slot, self.replicas.groups[slot].raft_mut());
+        // Replication needs the peers' liveness only once per turn.
+        let is_repeat = self.replicas.groups.defers_waking() && self.replicas.groups[slot].is_dirty();
+        let group = &mut self.replicas.groups[slot];
+        group.on_raft_called();
+        let raft = group.raft_mut();
+        if !is_repeat {
+            self.replicas.quiescence.apply_to(slot, raft);
+        }
         self.replicas.outbox.lsn = lsn;
-        let raft = self.replicas.groups[slot].raft_mut();
         let before = (raft.term(), raft.leader());
         let members = raft.configuration_block();
         call(raft, &mut self.replicas.outbox);
@@ -68,16 +72,29 @@ impl Replicas<'_> {
                     .leadership
                     .insert(self.replicas.groups[slot].id(), role);
             }
+            self.replicas.groups.wake(slot);
             self.on_leader_changed(slot, before);
         }
         if have_members_changed {
+            self.replicas.groups.wake(slot);
             self.replicas.groups.refresh_members(slot);
             self.replicas.quiescence.on_members_changed(slot);
             self.emit(slot, RaftEvent::MembersChanged);
         }
-        self.replicas.groups[slot].on_raft_called();
+        if !self.replicas.outbox.list.is_empty() {
+            self.handle_outputs(slot, lsn);
+        }
+    }
+
+    fn handle_outputs(&mut self, slot: Slot, lsn: Lsn) {
         let mut outputs = std::mem::take(&mut self.replicas.outbox.list);
         for output in outputs.drain(..) {
+            if !matches!(
+                output,
+                Output::Send { .. } | Output::Replicate { .. } | Output::Committed { .. }
+            ) {
+                self.replicas.groups.wake(slot);
+            }
             self.handle_output(slot, lsn, output);
         }
         self.replicas.outbox.list = outputs;
@@ -218,7 +235,7 @@ impl Replicas<'_> {
         self.close_block();
         self.replicas.groups.set_durable(durable);
         let mut cursor = Cursor::default();
-        while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
+        while let Some(slot) = self.replicas.groups.next_active(&mut cursor) {
             let raft = self.replicas.groups[slot].raft_mut();
             if raft.needs_stored() {
                 self.notify_raft(slot, |raft, out| raft.stored(now, durable, out));
@@ -230,10 +247,10 @@ impl Replicas<'_> {
 
     /// Sends the held messages whose flush is durable.
     pub(crate) fn release_held(&mut self, durable: Lsn) {
-        self.cx
-            .effects
-            .list
-            .extend(self.replicas.held.release(durable));
+        if !self.replicas.held.list.is_empty() {
+            let released = self.replicas.held.release(durable);
+            self.cx.effects.list.extend(released);
+        }
     }
 
     /// Starts a leadership transfer, unless one is running or the target is unreachable.

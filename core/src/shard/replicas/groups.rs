@@ -3,6 +3,9 @@
 //! A shard may have ten thousand logs, most of them idle. A group with nothing to do sleeps, and turns
 //! skip it. It wakes when it is borrowed mutably, when its deadline passes, or when the journal needs
 //! the space of its blocks. A component that changes its own state for a group must wake the group.
+//!
+//! While waking is deferred, a mutable borrow leaves a group asleep. It only becomes *active* until its Raft is
+//! flushed and needs no write, and *unreviewed* until its sleep is planned again.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -11,7 +14,7 @@ use std::sync::Arc;
 
 use super::beats::BeatSchedule;
 use super::group::Group;
-use crate::InlineVec;
+use crate::{IdMap, InlineVec};
 use crate::id::{GroupId, Lsn, Nanos, NodeId};
 use crate::raft::Configuration;
 use crate::raft::{Membership, Raft, Timeouts};
@@ -71,9 +74,20 @@ impl Tuning {
     }
 }
 
+/// The work that turns do for a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Attention {
+    None,
+    /// Its Raft is flushed, and told of writes.
+    Active,
+    #[default]
+    Awake,
+}
+
 #[derive(Debug)]
 struct Scheduled {
     group: Group,
+    attention: Attention,
     sleep: Option<Sleep>,
     /// Its entry in `Groups::distinct`.
     members: Option<Arc<(NodeId, Configuration)>>,
@@ -84,10 +98,15 @@ struct Scheduled {
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
     list: SlotMap<Scheduled>,
-    by_id: BTreeMap<GroupId, Slot>,
+    by_id: IdMap<GroupId, Slot>,
     /// Each configuration in use, with the id of this node.
     distinct: BTreeSet<Arc<(NodeId, Configuration)>>,
     awake: SlotSet,
+    /// Includes the groups that are awake.
+    active: SlotSet,
+    unreviewed: SlotSet,
+    /// What a mutable borrow gives a group.
+    on_borrow: Attention,
     beats: BeatSchedule,
     /// Sleeping groups by deadline.
     deadlines: SlotQueue,
@@ -107,6 +126,7 @@ impl Groups {
         let id = group.id();
         let slot = self.list.allocate(Scheduled {
             group,
+            attention: Attention::Awake,
             sleep: None,
             members: None,
             tuned_in: 0,
@@ -116,6 +136,7 @@ impl Groups {
         self.apply_tuning(slot);
         self.list[slot].group.raft_mut().passed_over(self.durable);
         self.awake.insert(slot);
+        self.active.insert(slot);
         slot
     }
 
@@ -128,6 +149,8 @@ impl Groups {
     pub(super) fn remove(&mut self, slot: Slot) {
         self.release_members(slot);
         self.awake.remove(slot);
+        self.active.remove(slot);
+        self.unreviewed.remove(slot);
         self.beats.remove(slot);
         self.floors.set(slot, SlotQueue::NEVER);
         self.list.remove(slot);
@@ -199,6 +222,57 @@ impl Groups {
         self.awake.next(cursor)
     }
 
+    pub(crate) fn next_active(&self, cursor: &mut Cursor) -> Option<Slot> {
+        self.active.next(cursor)
+    }
+
+    pub(crate) fn are_all_asleep(&self) -> bool {
+        self.awake.len() == 0
+    }
+
+    pub(crate) fn defer_waking(&mut self, is_deferred: bool) {
+        self.on_borrow = match is_deferred {
+            true => Attention::Active,
+            false => Attention::Awake,
+        };
+    }
+
+    pub(super) fn defers_waking(&self) -> bool {
+        self.on_borrow == Attention::Active
+    }
+
+    pub(crate) fn unreviewed_count(&self) -> u64 {
+        self.unreviewed.len()
+    }
+
+    #[cfg(feature = "sim")]
+    pub(crate) fn is_unreviewed(&self, slot: Slot) -> bool {
+        self.unreviewed.contains(slot)
+    }
+
+    /// The next group whose sleep the caller must plan again.
+    pub(crate) fn take_unreviewed(&mut self, cursor: &mut Cursor) -> Option<Slot> {
+        let slot = self.unreviewed.next(cursor)?;
+        self.unreviewed.remove(slot);
+        match self.list[slot].attention {
+            Attention::None => self.list[slot].group.raft_mut().passed_over(self.durable),
+            _ => self.wake(slot),
+        }
+        Some(slot)
+    }
+
+    /// Call it at the end of a turn.
+    pub(crate) fn deactivate_flushed(&mut self) {
+        let mut cursor = Cursor::default();
+        while let Some(slot) = self.active.next(&mut cursor) {
+            let entry = &mut self.list[slot];
+            if entry.attention == Attention::Active && entry.group.is_flushed() {
+                entry.attention = Attention::None;
+                self.active.remove(slot);
+            }
+        }
+    }
+
     /// `None` if the group is awake.
     pub(crate) fn sleep_of(&self, slot: Slot) -> Option<Sleep> {
         self.list[slot].sleep
@@ -220,7 +294,7 @@ impl Groups {
 
     /// Records that no peer needs a heartbeat for the group in this quiescence version.
     pub(crate) fn set_quiescent(&mut self, slot: Slot) {
-        if self.sleep_of(slot).is_some() {
+        if self.list[slot].attention == Attention::None {
             self.beats.remove(slot);
         }
     }
@@ -269,17 +343,29 @@ impl Groups {
     }
 
     pub(crate) fn wake(&mut self, slot: Slot) {
+        self.raise(slot, Attention::Awake);
+    }
+
+    fn raise(&mut self, slot: Slot, attention: Attention) {
         let entry = &mut self.list[slot];
-        let Some(sleep) = entry.sleep.take() else {
+        let Some(sleep) = entry.sleep else {
             return;
         };
-        entry.group.raft_mut().passed_over(self.durable);
+        if std::mem::replace(&mut entry.attention, attention) == Attention::None {
+            entry.group.raft_mut().passed_over(self.durable);
+            self.beats.activate(slot);
+            self.active.insert(slot);
+        }
         if entry.tuned_in != self.tuning_version {
             self.apply_tuning(slot);
         }
-        self.beats.activate(slot);
+        if attention == Attention::Active {
+            return self.unreviewed.insert(slot);
+        }
+        self.list[slot].sleep = None;
         self.sleeping -= sleep.sizes;
         self.awake.insert(slot);
+        self.unreviewed.remove(slot);
         self.deadlines.set(slot, SlotQueue::NEVER);
     }
 
@@ -289,7 +375,9 @@ impl Groups {
             self.sleeping -= before.sizes;
         }
         self.sleeping += sleep.sizes;
+        self.list[slot].attention = Attention::None;
         self.awake.remove(slot);
+        self.active.remove(slot);
         self.deadlines.set(slot, sleep.until.0);
         self.floors
             .set(slot, floor.map_or(SlotQueue::NEVER, |lsn| lsn.0));
@@ -308,8 +396,8 @@ impl std::ops::Index<Slot> for Groups {
 impl std::ops::IndexMut<Slot> for Groups {
     #[inline]
     fn index_mut(&mut self, slot: Slot) -> &mut Group {
-        if self.list[slot].sleep.is_some() {
-            self.wake(slot);
+        if self.list[slot].attention < self.on_borrow {
+            self.raise(slot, self.on_borrow);
         }
         &mut self.list[slot].group
     }

@@ -31,7 +31,9 @@ impl Held {
     pub(super) fn push(&mut self, lsn: Lsn, effect: Effect, limit: usize) {
         let entry = (lsn, effect);
         if self.list.len() <= limit {
-            self.keys.clear();
+            if !self.keys.is_empty() {
+                self.keys.clear();
+            }
         } else {
             if self.keys.is_empty() {
                 self.keys = self.list.iter().map(key).collect();
@@ -50,7 +52,9 @@ impl Held {
 
     /// Removes the messages whose flush is below `durable`.
     pub(super) fn release(&mut self, durable: Lsn) -> impl Iterator<Item = Effect> {
-        self.keys = self.keys.split_off(&(durable, None));
+        if !self.keys.is_empty() {
+            self.keys = self.keys.split_off(&(durable, None));
+        }
         let ready = self.list.extract_if(.., move |(lsn, _)| *lsn < durable);
         ready.map(|(_, effect)| effect)
     }

@@ -31,10 +31,14 @@ impl Replicas<'_> {
 
     /// Proposes the open block, if any. Its Raft has not run since it was opened, so it still
     /// leads.
+    #[inline]
     pub(crate) fn close_block(&mut self) {
-        let Some(slot) = self.replicas.open_block.take() else {
-            return;
-        };
+        if let Some(slot) = self.replicas.open_block.take() {
+            self.propose_block(slot);
+        }
+    }
+
+    fn propose_block(&mut self, slot: Slot) {
         // A block is empty if its only append was malformed.
         let Some(entry) = self.replicas.journal.finish_block() else {
             return;

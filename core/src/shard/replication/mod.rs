@@ -71,6 +71,11 @@ impl ReplicationState {
         self.referrals.remove_group(slot);
     }
 
+    /// Whether no blocks are being pulled from another follower.
+    pub(super) fn is_idle(&self) -> bool {
+        self.pulls.list.is_empty()
+    }
+
     pub(super) fn deadline(&self) -> Option<Nanos> {
         self.pulls.deadline()
     }

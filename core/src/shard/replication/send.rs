@@ -15,7 +15,7 @@ impl Replication<'_> {
     /// Call it after the flush is sealed.
     pub(crate) fn send_replicates(&mut self) {
         let mut cursor = Cursor::default();
-        while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
+        while let Some(slot) = self.replicas.groups.next_active(&mut cursor) {
             if self.replicas.groups[slot].has_replicates() {
                 self.send_replicates_of(slot);
             }

@@ -504,8 +504,10 @@ impl Requests<'_> {
         {
             self.acknowledge_in_turn(slot, ack, term);
         }
-        for ack in self.requests.logs[slot].retried.take_through(index) {
-            self.reply_committed(ack, term);
+        if !self.requests.logs[slot].retried.is_empty() {
+            for ack in self.requests.logs[slot].retried.take_through(index) {
+                self.reply_committed(ack, term);
+            }
         }
     }
 

@@ -214,6 +214,9 @@ impl Requests<'_> {
         }
         // With the read budget spent, polls wait for the next turn unless they have expired.
         let may_read = !self.is_read_budget_spent();
+        if !may_read {
+            self.replicas.groups.wake(slot);
+        }
         let group = &mut self.replicas.groups[slot];
         let is_leader = group.raft().is_leader();
         let is_stopped = group.is_stopped();

@@ -148,6 +148,10 @@ impl Chunks {
             .retain(|(reconnected, _)| *reconnected != peer);
     }
 
+    pub(super) fn is_idle(&self) -> bool {
+        self.reading.is_none() && self.waiting.is_empty() && self.sent.is_empty()
+    }
+
     pub(super) fn deadline(&self) -> Option<Nanos> {
         if self.reading.is_some() || self.waiting.is_empty() {
             return None;

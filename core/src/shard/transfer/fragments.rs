@@ -235,7 +235,7 @@ impl Transfer<'_> {
             false => group.entry(found.last).map(|entry| entry.place.lsn),
         };
         let undurable = undurable.filter(|lsn| *lsn >= self.replicas.journal.durable());
-        let frame = self.cx.encoder.frame_with_blocks(&body, found.slices);
+        let frame = self.cx.encoder.append_entries(body, found.slices);
         match undurable {
             Some(lsn) => self.replicas().hold(lsn, Effect::Send { to, lane, frame }),
             None => self.cx.send(to, lane, frame),

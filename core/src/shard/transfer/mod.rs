@@ -65,6 +65,11 @@ impl TransferState {
         self.chunks.on_fragment_report(from);
     }
 
+    /// Whether no blocks are being fetched or sent.
+    pub(super) fn is_idle(&self) -> bool {
+        self.fetches.list.is_empty() && self.chunks.is_idle()
+    }
+
     pub(super) fn deadline(&self) -> Option<Nanos> {
         earliest([self.fetches.deadline(), self.chunks.deadline()])
     }

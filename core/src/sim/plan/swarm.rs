@@ -453,6 +453,11 @@ impl Swarm {
         [None, Some(2), Some(10), Some(2)][(self.seed / 2 % 4) as usize]
     }
 
+    /// Whether turns may be short, as they are in a node.
+    pub(crate) fn defers_upkeep(&self) -> bool {
+        !(self.seed / 7).is_multiple_of(3)
+    }
+
     /// The size of a shard's read cache. Only the last two leave room for read-ahead.
     pub(crate) fn read_cache_size(&self) -> usize {
         [0, 8 << 10, 64 << 10, 256 << 10, 2 << 20][(self.seed / 3 % 5) as usize]

@@ -103,6 +103,9 @@ impl World<'_> {
             }
         };
         shard.enable_read_leases(self.burst_swarm.read_lease());
+        if self.burst_swarm.defers_upkeep() {
+            shard.defer_upkeep();
+        }
         shard.link_journal_files(self.burst_swarm.link_share());
         shard.set_read_cache_size(self.burst_swarm.read_cache_size());
         if let Some(max) = self.timeout_max {

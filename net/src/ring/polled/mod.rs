@@ -202,7 +202,7 @@ impl Ring {
         self.submit()?;
         while clock::now().since(now) < limit {
             for _ in 0..POLL_COUNT {
-                if self.has_events_after_task_work()? {
+                if self.has_events_after_task_work(0)? {
                     return Ok(());
                 }
                 std::hint::spin_loop();

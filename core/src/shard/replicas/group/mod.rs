@@ -311,12 +311,15 @@ impl Group {
             && (epoch() < log.epoch || is_interrupted())
     }
 
+    /// Whether its Raft needs neither a flush nor the news of a write.
+    pub(crate) fn is_flushed(&self) -> bool {
+        !self.is_dirty && self.replicates.is_empty() && !self.raft.needs_stored()
+    }
+
     /// Whether the replica has no work before its Raft deadline.
     pub(crate) fn is_idle(&self) -> bool {
         let needs_no_op = self.raft.is_leader() && self.tail().last_term() < self.raft.term();
-        !self.is_dirty
-            && self.replicates.is_empty()
-            && !self.raft.needs_stored()
+        self.is_flushed()
             && !needs_no_op
             && !self.is_retired
             && !self.has_member_work()
