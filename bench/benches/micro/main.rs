@@ -2,16 +2,19 @@
 //! figures come from `ringwood bench`.
 //!
 //! `cargo bench -p ringwood-bench` measures. With `-- --test`, it only runs each benchmark once.
+//! `cargo bench -p ringwood-bench --bench micro -- instructions` counts instructions and allocations.
 
 mod block;
+mod cluster;
 mod formats;
 mod frame;
 mod generator;
+mod instructions;
 mod journal;
 mod quorum;
 mod turn;
 
-use criterion::{criterion_group, criterion_main};
+use criterion::{Criterion, criterion_group};
 
 use block::blocks;
 use frame::frames;
@@ -31,4 +34,10 @@ fn payload() -> Vec<u8> {
 }
 
 criterion_group!(micro, frames, blocks, quorums, journals, turns, generators);
-criterion_main!(micro);
+
+fn main() {
+    if !instructions::run_if_asked() {
+        micro();
+        Criterion::default().configure_from_args().final_summary();
+    }
+}
