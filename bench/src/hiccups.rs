@@ -56,7 +56,7 @@ impl Meter {
                     now = clock::now();
                     samples.on_wake(due, now);
                 }
-                samples.finish()
+                samples.finish(now)
             })?;
         Ok(Self { is_stopped, thread })
     }
@@ -97,8 +97,8 @@ impl Samples {
         }
     }
 
-    fn finish(mut self) -> Hiccups {
-        self.intervals.finish(self.window.until);
+    fn finish(mut self, now: Nanos) -> Hiccups {
+        self.intervals.finish(now.min(self.window.until));
         Hiccups {
             summary: self.delays.summary(),
             distribution: self.delays.distribution(),
@@ -121,7 +121,7 @@ pub(crate) mod tests {
             now = due.after(Nanos::from_millis(if is_stall { 20 } else { 0 }));
             samples.on_wake(due, now);
         }
-        samples.finish()
+        samples.finish(now)
     }
 
     #[test]

@@ -106,6 +106,14 @@ impl<P: Future<Output = Outcome> + Unpin> InFlight<P> {
         self.sent_count
     }
 
+    pub(crate) fn tally(&self) -> &Tally {
+        &self.tally
+    }
+
+    pub(crate) fn cut_short(&mut self, window: Window) {
+        (self.window, self.tally.window) = (window, window);
+    }
+
     pub(crate) fn progress_count(&self) -> u64 {
         self.progress_count
     }

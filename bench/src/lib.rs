@@ -3,7 +3,7 @@
 //! | Modules | Purpose |
 //! | --- | --- |
 //! | `schedule`, `payload` | when appends are due, and their sizes |
-//! | `workload`, `in_flight`, `wait` | the load generator and its in-flight appends |
+//! | `workload`, `in_flight`, `wait`, `control` | the load generator, its in-flight appends, and ending it early |
 //! | `offer`, `target`, `kafka`, `fake` | the system under load |
 //! | `readers`, `reading`, `stamp` | concurrent readers and their delivery latency |
 //! | `histogram`, `tally`, `intervals` | recording results |
@@ -12,6 +12,7 @@
 //! | `breakdown` | append latency by stage |
 //! | `report`, `text`, `floor_report`, `environment` | text and JSON reports |
 //! | `repeats`, `sweep`, `objective`, `runs` | repeated runs, rate sweeps and SLO searches |
+//! | `difference` | whether two saved results differ |
 //! | `levers` | the gain from each optional optimisation |
 //! | `failover`, `relay` | leader loss, injected delay and partitions |
 //! | `gossip` | load and accuracy of failure detection |
@@ -20,6 +21,10 @@
 pub mod annotated;
 pub mod breakdown;
 pub mod comparison;
+#[doc(hidden)]
+pub mod control;
+#[doc(hidden)]
+pub mod difference;
 pub mod environment;
 pub mod failover;
 pub mod fake;

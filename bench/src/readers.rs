@@ -292,10 +292,11 @@ impl Counters {
     }
 
     fn totals(&self) -> Reading {
-        let span_s = self
-            .window
-            .get()
-            .map_or(f64::INFINITY, |window| window.duration().as_secs_f64());
+        // A run can end before its window does.
+        let span_s = self.window.get().map_or(f64::INFINITY, |window| {
+            let span = clock::now().min(window.until).since(window.measured_from);
+            span.0.max(1) as f64 / 1e9
+        });
         let rate = |count: u64| (count as f64 / span_s * 10.0).round() / 10.0;
         Reading {
             records_per_s: rate(self.reading.records),

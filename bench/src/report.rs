@@ -20,6 +20,10 @@ use crate::workload::{Measured, Mode, Plan};
 /// The `durability` of a run over the Kafka protocol. What it guarantees depends on the broker.
 pub(crate) const KAFKA_DURABILITY: &str = "acks=all";
 
+/// The caution of a run whose `leader_changes` has no meaning.
+pub(crate) const LEADERS_UNKNOWN: &str =
+    "leader changes were not counted, because no broker named the leaders";
+
 /// A run is invalid if the acknowledged rate is below this share of the offered rate.
 const ACHIEVED_MIN: f64 = 0.999;
 
@@ -175,7 +179,8 @@ impl Report {
                 ("closed", None, Some(bursts.to_string()), Some(concurrency))
             }
         };
-        let offered_per_s = measured.planned_count as f64 / plan.duration.as_secs_f64();
+        let duration = measured.window.duration();
+        let offered_per_s = measured.planned_count as f64 / duration.as_secs_f64();
         let payload_mean = tally.acked_bytes as f64 / tally.acked_count.max(1) as f64;
         let shares = [
             ("p50_us", Share::P50),
@@ -203,7 +208,7 @@ impl Report {
             producers: plan.producer_count,
             seed: plan.seed,
             warmup_s: plan.warmup.as_secs_f64(),
-            duration_s: plan.duration.as_secs_f64(),
+            duration_s: duration.as_secs_f64(),
             durability: "quorum".into(),
             planned: measured.planned_count,
             sent: measured.sent_count,
@@ -238,6 +243,15 @@ impl Report {
             intervals: tally.intervals.told(),
         };
         report.validate();
+        if duration < plan.duration {
+            report.duration_s = thousandth(report.duration_s);
+            let planned_s = plan.duration.as_secs_f64();
+            let caution = format!("interrupted after {} s of {planned_s} s", report.duration_s);
+            report.cautions.push(caution);
+        } else {
+            // The halves are those of the planned window.
+            report.compare_halves();
+        }
         report
     }
 
@@ -255,6 +269,9 @@ impl Report {
                 self.stolen_share * 100.0
             ));
         }
+    }
+
+    fn compare_halves(&mut self) {
         let [first, second] = self.halves;
         let differs = |a: Option<f64>, b: Option<f64>, factor_max| match (a, b) {
             (Some(a), Some(b)) => a.max(b) > a.min(b) * factor_max,

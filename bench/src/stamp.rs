@@ -7,11 +7,12 @@ use bytes::{Bytes, BytesMut};
 use ringwood_core::id::Nanos;
 use ringwood_net::clock;
 
+use crate::control::Control;
 use crate::offer::Target;
 use crate::workload::{self, Measured, Plan};
 
 /// A shorter record has no room for the tag and the time, and is not timed.
-const STAMP_SIZE: usize = 16;
+pub(crate) const STAMP_SIZE: usize = 16;
 
 /// Marks this process's records. Another writer's clock would not be comparable.
 static TAG: LazyLock<[u8; 8]> = LazyLock::new(|| clock::random_u64().to_le_bytes());
@@ -29,10 +30,15 @@ impl<T: Target> Target for Stamped<'_, T> {
 }
 
 /// Runs a plan. With `stamps`, its records carry their send time.
-pub(crate) async fn run(target: &impl Target, plan: &Plan, stamps: bool) -> io::Result<Measured> {
+pub(crate) async fn run(
+    target: &impl Target,
+    plan: &Plan,
+    stamps: bool,
+    control: &Control,
+) -> io::Result<Measured> {
     match stamps {
-        true => workload::run(&Stamped(target), plan).await,
-        false => workload::run(target, plan).await,
+        true => workload::run_under(&Stamped(target), plan, control).await,
+        false => workload::run_under(target, plan, control).await,
     }
 }
 

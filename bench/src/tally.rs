@@ -35,7 +35,7 @@ pub struct Gap {
 /// Counts and histograms of a run.
 #[derive(Clone, Debug)]
 pub struct Tally {
-    window: Window,
+    pub(crate) window: Window,
     /// Response time, from the scheduled time to the acknowledgement: what a user would have
     /// waited.
     pub response: Latencies,

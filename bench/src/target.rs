@@ -7,6 +7,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use ringwood_net::client::{Client, NodeReport, Pending};
 
+use crate::control::Control;
 pub use crate::offer::Target;
 use crate::stamp;
 use crate::workload::{Measured, Plan};
@@ -36,7 +37,19 @@ impl ClusterTarget {
         plan: &'a Plan,
         stamps: bool,
     ) -> Pin<Box<dyn Future<Output = io::Result<Measured>> + 'a>> {
-        Box::pin(stamp::run(self, plan, stamps))
+        Box::pin(async move { self.run_under(plan, stamps, &Control::default()).await })
+    }
+
+    /// As `run`, until `control` stops it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn run_under<'a>(
+        &'a self,
+        plan: &'a Plan,
+        stamps: bool,
+        control: &'a Control,
+    ) -> Pin<Box<dyn Future<Output = io::Result<Measured>> + 'a>> {
+        Box::pin(stamp::run(self, plan, stamps, control))
     }
 
     /// Fetches every node's status through the first client.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::histogram::Summary;
 use crate::reading::Reading;
-use crate::report::{KAFKA_DURABILITY, Report};
+use crate::report::{KAFKA_DURABILITY, LEADERS_UNKNOWN, Report};
 
 impl Report {
     /// Describes the load and its conditions in one line.
@@ -102,11 +102,15 @@ impl Report {
         for (name, summary) in own.into_iter().chain(rows) {
             write_row(f, name, summary)?;
         }
-        writeln!(
+        write!(
             f,
-            "longest gap {:.1} ms, {:.3} s after the start; {} leader changes",
-            self.longest_gap_ms, self.longest_gap_at_s, self.leader_changes
+            "longest gap {:.1} ms, {:.3} s after the start",
+            self.longest_gap_ms, self.longest_gap_at_s
         )?;
+        match self.cautions.iter().any(|it| it == LEADERS_UNKNOWN) {
+            true => writeln!(f)?,
+            false => writeln!(f, "; {} leader changes", self.leader_changes)?,
+        }
         if let Some(breakdown) = &self.breakdown {
             writeln!(f, "{breakdown}")?;
         }

@@ -14,13 +14,17 @@
 //! producer of one log) is polled, and one wake-up collects a whole batch.
 
 use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
+use std::sync::LazyLock;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{RngCore, SeedableRng};
 use ringwood_core::id::Nanos;
 use ringwood_core::limits::RECORD_SIZE_MAX;
 use ringwood_net::client::Outcome;
@@ -28,13 +32,15 @@ use ringwood_net::clock;
 use ringwood_net::ring::SpinMode;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::task::unconstrained;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use crate::control::Control;
 use crate::environment::MachineTime;
 use crate::in_flight::{InFlight, Offered};
 use crate::offer::Target;
 use crate::payload::Payload;
 use crate::schedule::{Arrivals, Schedule, Window, after};
+use crate::stamp::STAMP_SIZE;
 use crate::tally::Tally;
 use crate::wait::{Spinner, Timer};
 
@@ -53,6 +59,9 @@ const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The default for `Plan::drain`. It exceeds the client's own append timeout.
 pub const DRAIN: Duration = Duration::from_secs(35);
+
+/// How long a run that was stopped waits for its last outcomes.
+const STOP_DRAIN: Duration = Duration::from_secs(2);
 
 /// Number of start offsets in the random buffer from which records are sliced.
 const SOURCE_SIZE: usize = 64 << 10;
@@ -142,8 +151,17 @@ pub struct Measured {
 /// # Errors
 /// If the schedule's timer cannot be created or read.
 pub async fn run<T: Target>(target: &T, plan: &Plan) -> io::Result<Measured> {
+    run_under(target, plan, &Control::default()).await
+}
+
+/// As `run`. If `control` stops it, its window ends at that moment.
+pub(crate) async fn run_under<T: Target>(
+    target: &T,
+    plan: &Plan,
+    control: &Control,
+) -> io::Result<Measured> {
     let (started, cpu, machine) = (clock::now(), thread_cpu(), MachineTime::now());
-    let window = Window::new(started, plan.warmup, plan.duration);
+    let mut window = Window::new(started, plan.warmup, plan.duration);
     let in_flight = RefCell::new(InFlight::new(window, plan.log_count, plan.lane_count()));
     let mut spinner = Spinner::new(plan.spin);
     let schedule = match plan.mode {
@@ -170,12 +188,17 @@ pub async fn run<T: Target>(target: &T, plan: &Plan) -> io::Result<Measured> {
     };
     let mut produced = pin!(producer.produce(plan.mode));
     let all = poll_fn(|context| {
+        control.publish(in_flight.borrow().tally());
         turn(&in_flight, &mut spinner, context, |at| {
             produced.as_mut().poll(at)
         })
     });
-    if let Ok(result) = timeout(time_limit, unconstrained(all)).await {
-        result?;
+    tokio::select! {
+        result = timeout(time_limit, unconstrained(all)) => result.unwrap_or(Ok(()))?,
+        () = control.stopped() => {
+            window.until = clock::now().clamp(window.measured_from, window.until);
+            in_flight.borrow_mut().cut_short(window);
+        }
     }
     let drained = |_: &mut Context<'_>| match in_flight.borrow().in_flight_count() {
         0 => Poll::Ready(()),
@@ -183,7 +206,10 @@ pub async fn run<T: Target>(target: &T, plan: &Plan) -> io::Result<Measured> {
     };
     let rest = poll_fn(|context| turn(&in_flight, &mut spinner, context, drained));
     // After the timeout, appends still in flight count as unknown.
-    let _ = timeout(plan.drain, unconstrained(rest)).await;
+    tokio::select! {
+        _ = timeout(plan.drain, unconstrained(rest)) => {}
+        () = async { control.stopped().await; sleep(STOP_DRAIN).await } => {}
+    }
     let ended = clock::now();
     let sent_count = in_flight.borrow().sent_count();
     // Count appends that were scheduled but never sent, so that the report shows the shortfall.
@@ -373,10 +399,8 @@ impl Source {
             size_max <= RECORD_SIZE_MAX,
             "a record exceeds the size limit"
         );
-        let mut bytes = vec![0; SOURCE_SIZE + size_max];
-        clock::fill_random(&mut bytes);
         Self {
-            bytes: bytes.into(),
+            bytes: random_bytes(SOURCE_SIZE + size_max).into(),
             sizes,
         }
     }
@@ -387,6 +411,26 @@ impl Source {
         let size = self.sizes[(number % self.sizes.len() as u64) as usize];
         self.bytes.slice(at..at + size)
     }
+}
+
+/// The same bytes in every run, so that a later run can recognise the records.
+fn random_bytes(size: usize) -> Vec<u8> {
+    let mut bytes = vec![0; size];
+    ChaCha8Rng::seed_from_u64(0).fill_bytes(&mut bytes);
+    bytes
+}
+
+/// Whether a run made this record. One of less than 24 bytes cannot be recognised.
+#[doc(hidden)]
+#[must_use]
+pub fn is_generated(record: &[u8]) -> bool {
+    const SIZE: usize = 8;
+    static PIECES: LazyLock<HashSet<Vec<u8>>> = LazyLock::new(|| {
+        let bytes = random_bytes(SOURCE_SIZE + STAMP_SIZE + SIZE);
+        bytes.windows(SIZE).map(Vec::from).collect()
+    });
+    let piece = record.get(STAMP_SIZE..STAMP_SIZE + SIZE);
+    piece.is_some_and(|piece| PIECES.contains(piece))
 }
 
 /// CPU time of the calling thread.
@@ -609,6 +653,9 @@ mod tests {
             let source = Source::new(vec![size]);
             assert!((0..1_000).all(|number| source.record(number).len() == size));
         }
+        let source = Source::new(vec![24, 5_000]);
+        assert!((0..70_000).all(|number| is_generated(&source.record(number))));
+        assert!(!is_generated(&[0; 256]) && !is_generated(b"{}"));
         let source = Source::new(vec![3, 1, 2]);
         let sizes: Vec<usize> = (0..5).map(|number| source.record(number).len()).collect();
         assert_eq!(sizes, [3, 1, 2, 3, 1]);

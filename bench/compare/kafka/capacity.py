@@ -68,6 +68,7 @@ def measure(args: argparse.Namespace, binary: str, load: str) -> dict[str, float
                 break
         run([*client, "log", "create", "log-0"])
         bench = [*client, "bench", *LOADS[load].split(), "--warmup=0s", "--output=json"]
+        bench += [] if "--logs" in bench else ["--log=log-0"]
         # Creates the other logs, and waits for their leaders.
         run([*bench, "--duration=100ms"])
         written, cpu = device_bytes_written(home), cluster.cpu_seconds()

@@ -7,11 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BufMut;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::reader::{LATEST, find_offset};
-use super::wire::{self, CREATE_TOPICS, DELETE_TOPICS, METADATA, Reply, put_string};
+use super::security::Security;
+use super::wire::{
+    self, CREATE_TOPICS, DELETE_TOPICS, METADATA, Reply, Stream, TOPIC_AUTHORIZATION_FAILED,
+    denied, put_string,
+};
 
 /// Before a broker is asked again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -54,41 +57,67 @@ impl Partition {
 pub struct Cluster {
     bootstrap: Arc<[String]>,
     partitions: Arc<[Partition]>,
+    security: Arc<Security>,
     timeout: Duration,
 }
 
 struct Metadata {
     brokers: BTreeMap<i32, String>,
-    leaders: BTreeMap<Partition, i32>,
+    /// With their epochs.
+    leaders: BTreeMap<Partition, (i32, i32)>,
 }
 
 impl Cluster {
+    /// Brokers without any partitions under load.
+    #[must_use]
+    pub fn new(bootstrap: &[String], security: Security, timeout: Duration) -> Self {
+        Self {
+            bootstrap: bootstrap.into(),
+            partitions: Arc::default(),
+            security: security.into(),
+            timeout,
+        }
+    }
+
+    /// The same brokers, with these partitions under load.
+    #[must_use]
+    pub fn with(&self, partitions: Vec<Partition>) -> Self {
+        Self {
+            partitions: partitions.into(),
+            ..self.clone()
+        }
+    }
+
     /// Waits until all partitions have a leader. With `creates`, missing topics are created first.
     ///
     /// # Errors
-    /// If no broker answers within `timeout`, or a partition is missing or has no leader by then.
-    pub async fn open(
-        bootstrap: &[String],
-        partitions: Vec<Partition>,
-        creates: bool,
-        timeout: Duration,
-    ) -> io::Result<Self> {
-        let cluster = Self {
-            bootstrap: bootstrap.into(),
-            partitions: partitions.into(),
-            timeout,
-        };
+    /// If no broker answers in time, or a partition is missing or has no leader by then. Without a
+    /// retry: `PermissionDenied` if a broker refuses the user, and `Unsupported` if it lacks TLS.
+    pub async fn prepare(&self, creates: bool) -> io::Result<()> {
         if creates {
-            cluster.create_topics().await?;
+            self.create_topics().await?;
         }
-        let deadline = Instant::now() + timeout;
-        loop {
-            match cluster.probe().await {
-                Ok(()) => return Ok(cluster),
-                Err(error) if Instant::now() >= deadline => return Err(error),
-                Err(_) => sleep(RETRY_PAUSE).await,
+        let deadline = Instant::now() + self.timeout;
+        while let Err(error) = self.probe().await {
+            let is_final = [io::ErrorKind::PermissionDenied, io::ErrorKind::Unsupported];
+            if is_final.contains(&error.kind()) || Instant::now() >= deadline {
+                return Err(error);
             }
+            sleep(RETRY_PAUSE).await;
         }
+        Ok(())
+    }
+
+    /// The leader and leader epoch of every partition that the topics under load have.
+    ///
+    /// # Errors
+    /// If no broker answers.
+    pub async fn epochs(&self) -> io::Result<BTreeMap<Partition, (i32, i32)>> {
+        Ok(self.bootstrap().await?.0.leaders)
+    }
+
+    pub(super) async fn connect(&self, address: &str) -> io::Result<Stream> {
+        self.security.connect(address).await
     }
 
     /// Asks each partition's leader for an offset. Kafka names a new leader before that serves.
@@ -98,9 +127,13 @@ impl Cluster {
         for led in leaders.chunk_by(|a, b| a.0 == b.0) {
             let address = &led[0].0;
             let ask = async {
-                let stream = &mut wire::connect(address).await?;
+                let stream = &mut self.connect(address).await?;
                 for (_, partition) in led {
-                    find_offset(stream, partition, LATEST).await?;
+                    match find_offset(stream, partition, LATEST).await {
+                        // A user may have only the right to write.
+                        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+                        found => drop(found?),
+                    }
                 }
                 Ok(())
             };
@@ -125,11 +158,11 @@ impl Cluster {
     }
 
     /// The metadata of the first bootstrap broker that answers, and the connection to it.
-    async fn bootstrap(&self) -> io::Result<(Metadata, TcpStream)> {
+    async fn bootstrap(&self) -> io::Result<(Metadata, Stream)> {
         let mut failure = io::Error::other("no broker was given");
         for address in self.bootstrap.iter() {
             let ask = async {
-                let mut stream = wire::connect(address).await?;
+                let mut stream = self.connect(address).await?;
                 Ok((self.metadata(&mut stream).await?, stream))
             };
             failure = match timeout(self.timeout, ask).await {
@@ -147,7 +180,7 @@ impl Cluster {
         let leader = |partition: &Partition| {
             let name = format!("partition {} of topic {}", partition.index, partition.topic);
             let missing = || io::Error::new(io::ErrorKind::NotFound, format!("there is no {name}"));
-            let address = brokers.get(leaders.get(partition).ok_or_else(missing)?);
+            let address = brokers.get(&leaders.get(partition).ok_or_else(missing)?.0);
             address
                 .cloned()
                 .ok_or_else(|| io::Error::other(format!("{name} has no leader")))
@@ -155,7 +188,7 @@ impl Cluster {
         self.partitions.iter().map(leader).collect()
     }
 
-    async fn metadata(&self, stream: &mut TcpStream) -> io::Result<Metadata> {
+    async fn metadata(&self, stream: &mut Stream) -> io::Result<Metadata> {
         let (mut request, topics) = (wire::request(METADATA), self.topics());
         request.put_u32(topics.len() as u32);
         topics
@@ -178,11 +211,15 @@ impl Cluster {
         })?;
         let (_cluster, _controller) = (reply.string()?, reply.i32()?);
         let leaders = reply.array(|it| {
-            let (_error, topic, _is_internal) = (it.i16()?, it.string()?, it.take(1)?);
+            let (error, topic, _is_internal) = (it.i16()?, it.string()?, it.take(1)?);
+            if error == TOPIC_AUTHORIZATION_FAILED {
+                return Err(denied(format!("the user has no rights on topic {topic}")));
+            }
             it.array(|it| {
                 let (_error, index, leader, topic) =
-                    (it.i16()?, it.i32()?, it.i32()?, topic.clone());
+                    (it.i16()?, it.i32()?, (it.i32()?, it.i32()?), topic.clone());
                 let (_replicas, _in_sync) = (it.array(Reply::i32)?, it.array(Reply::i32)?);
+                let _offline = it.array(Reply::i32)?;
                 Ok((Partition { topic, index }, leader))
             })
         })?;
@@ -234,6 +271,9 @@ impl Cluster {
         let _throttle_time = reply.i32()?;
         let results = reply.array(|it| match (it.string()?, it.i16()?, it.string()?) {
             (_, 0 | TOPIC_ALREADY_EXISTS, _) => Ok(()),
+            (topic, TOPIC_AUTHORIZATION_FAILED, _) => {
+                Err(denied(format!("the user may not create topic {topic}")))
+            }
             (topic, _, cause) => Err(io::Error::other(format!(
                 "cannot create topic {topic}: {cause}"
             ))),

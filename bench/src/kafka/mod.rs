@@ -9,6 +9,7 @@ mod cluster;
 mod prepared;
 mod producer;
 mod reader;
+mod security;
 mod wire;
 
 use std::cell::Cell;
@@ -25,7 +26,9 @@ pub use self::cluster::{Cluster, Partition};
 pub use self::prepared::{Prepared, Shape};
 use self::producer::{Pending, Producer};
 pub(crate) use self::reader::Reader;
-use crate::report::{KAFKA_DURABILITY, Report};
+pub use self::security::{Login, Mechanism, Security};
+use crate::control::Control;
+use crate::report::{KAFKA_DURABILITY, LEADERS_UNKNOWN, Report};
 use crate::stamp;
 use crate::target::Target;
 use crate::workload::{self, Measured, Plan};
@@ -76,25 +79,41 @@ impl KafkaTarget {
         self.producers.iter().find_map(|it| it.first_error())
     }
 
-    /// As `ClusterTarget::run`.
+    /// As `ClusterTarget::run_under`.
     #[must_use]
     pub fn run<'a>(
         &'a self,
         plan: &'a Plan,
         stamps: bool,
+        control: &'a Control,
     ) -> Pin<Box<dyn Future<Output = io::Result<Measured>> + 'a>> {
         let Batching::Prepared(prepared) = &self.batching else {
-            return Box::pin(stamp::run(self, plan, stamps));
+            return Box::pin(stamp::run(self, plan, stamps, control));
         };
         Box::pin(async {
-            let mut measured = workload::run(self, &prepared.plan(plan)).await?;
+            let mut measured = workload::run_under(self, &prepared.plan(plan), control).await?;
             prepared.count_records(&mut measured);
             Ok(measured)
         })
     }
 
-    /// Adds what the report of a run does not know from its plan.
-    pub fn complete(&self, report: &mut Report) {
+    /// The leader and leader epoch of each partition under load, if a broker tells them.
+    pub async fn epochs(&self) -> Option<Vec<(i32, i32)>> {
+        let epochs = self.cluster.epochs().await.ok()?;
+        let partitions = self.cluster.partitions().iter();
+        partitions.map(|it| epochs.get(it).copied()).collect()
+    }
+
+    /// Adds what the report of a run does not know from its plan. Acknowledgements name no leader, so
+    /// leader changes are counted from the `epochs` before the run and now: at most one per partition.
+    pub async fn complete(&self, report: &mut Report, epochs: Option<Vec<(i32, i32)>>) {
+        match epochs.zip(self.epochs().await) {
+            Some((before, after)) => {
+                let changed = before.iter().zip(&after).filter(|(a, b)| a != b);
+                report.leader_changes = changed.count() as u64;
+            }
+            None => report.cautions.push(LEADERS_UNKNOWN.into()),
+        }
         report.durability = KAFKA_DURABILITY.into();
         if let Batching::Prepared(prepared) = &self.batching {
             report.payload = format!("{} ({prepared})", report.payload);

@@ -10,14 +10,13 @@ use bytes::{BufMut, Bytes};
 use futures_util::future::try_join_all;
 use futures_util::task::AtomicWaker;
 use ringwood_net::client::{Durability, NotCommittedReason, Outcome};
-use tokio::io::{AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
+use tokio::io::BufReader;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::sleep;
 
 use super::batch::{Builder, Sequence};
 use super::cluster::{Cluster, RETRY_PAUSE};
-use super::wire::{self, INIT_PRODUCER_ID, PRODUCE, Reply, put_string};
+use super::wire::{self, INIT_PRODUCER_ID, PRODUCE, Reply, Stream, put_string};
 
 /// Requests in flight to one broker. Kafka recognises the retries of no more.
 const REQUEST_COUNT_MAX: usize = 5;
@@ -187,7 +186,7 @@ impl Producer {
 
     /// Sends the batches of these partitions to their leader.
     async fn serve(&self, leader: &str, partitions: &[usize]) -> io::Result<()> {
-        let mut stream = wire::connect(leader).await?;
+        let mut stream = self.cluster.connect(leader).await?;
         let (producer, epoch) = init_producer(&mut stream).await?;
         let mut turns = VecDeque::from_iter(partitions.iter().map(|it| {
             (
@@ -200,7 +199,7 @@ impl Producer {
             )
         }));
 
-        let (reader, mut writer) = stream.split();
+        let (reader, mut writer) = tokio::io::split(stream);
         // The receiver holds one more request while it waits for the reply.
         let (in_flight, mut awaited) = mpsc::channel(REQUEST_COUNT_MAX - 1);
         let send = async {
@@ -210,7 +209,7 @@ impl Producer {
                     None => offered.await,
                     Some((request, sent)) => {
                         slot.send(sent);
-                        writer.write_all(&request).await?;
+                        wire::send(&mut writer, &request).await?;
                     }
                 }
             }
@@ -268,7 +267,7 @@ impl Producer {
 }
 
 /// Gets a producer id and its epoch. A Kafka broker that has just started has none to give yet.
-async fn init_producer(stream: &mut TcpStream) -> io::Result<(i64, i16)> {
+async fn init_producer(stream: &mut Stream) -> io::Result<(i64, i16)> {
     loop {
         let mut request = wire::request(INIT_PRODUCER_ID);
         // No transactional id.

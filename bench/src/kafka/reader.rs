@@ -3,11 +3,10 @@
 use std::io;
 
 use bytes::BufMut;
-use tokio::net::TcpStream;
 
 use super::batch::{self, Fetched};
 use super::cluster::{Cluster, Partition};
-use super::wire::{self, FETCH, LIST_OFFSETS};
+use super::wire::{self, FETCH, LIST_OFFSETS, Stream};
 use crate::reading::ReadFrom;
 
 /// The Java client's defaults.
@@ -42,7 +41,8 @@ impl Reader {
         mut on_records: impl FnMut(Fetched),
     ) -> io::Result<()> {
         let partition = &self.cluster.partitions()[self.position];
-        let stream = &mut wire::connect(&self.cluster.leaders().await?[self.position]).await?;
+        let leader = &self.cluster.leaders().await?[self.position];
+        let stream = &mut self.cluster.connect(leader).await?;
         loop {
             let start = if from == ReadFrom::Start {
                 EARLIEST
@@ -93,7 +93,7 @@ impl Reader {
 }
 
 pub(super) async fn find_offset(
-    stream: &mut TcpStream,
+    stream: &mut Stream,
     partition: &Partition,
     time: i64,
 ) -> io::Result<u64> {

@@ -3,8 +3,13 @@
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+/// A connection, with or without TLS.
+pub(super) type Stream = Box<dyn Socket>;
+
+pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
 /// An API's key, and the version in use.
 pub(super) type Api = (i16, i16);
@@ -13,11 +18,14 @@ pub(super) type Api = (i16, i16);
 pub(super) const PRODUCE: Api = (0, 7);
 pub(super) const FETCH: Api = (1, 10);
 pub(super) const LIST_OFFSETS: Api = (2, 1);
-pub(super) const METADATA: Api = (3, 4);
+pub(super) const METADATA: Api = (3, 7);
+pub(super) const SASL_HANDSHAKE: Api = (17, 1);
 pub(super) const CREATE_TOPICS: Api = (19, 2);
 pub(super) const DELETE_TOPICS: Api = (20, 1);
 pub(super) const INIT_PRODUCER_ID: Api = (22, 0);
+pub(super) const SASL_AUTHENTICATE: Api = (36, 0);
 
+pub(super) const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 const REPLY_SIZE_MAX: usize = 64 << 20;
 
 /// A request with room for its size.
@@ -43,21 +51,22 @@ pub(super) fn finish(mut request: Vec<u8>) -> Vec<u8> {
     request
 }
 
-pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await;
-    let stream =
-        stream.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
+pub(super) async fn send(mut stream: impl AsyncWrite + Unpin, request: &[u8]) -> io::Result<()> {
+    stream.write_all(request).await?;
+    stream.flush().await
 }
 
-pub(super) async fn call(stream: &mut TcpStream, request: Vec<u8>) -> io::Result<Reply> {
-    stream.write_all(&finish(request)).await?;
+pub(super) async fn call(stream: &mut Stream, request: Vec<u8>) -> io::Result<Reply> {
+    send(&mut *stream, &finish(request)).await?;
     receive(stream).await
 }
 
 pub(super) async fn receive(mut stream: impl AsyncRead + Unpin) -> io::Result<Reply> {
-    let closed = |_| io::Error::other("the broker closed the connection");
+    let closed = |error: io::Error| match error.kind() {
+        // In TLS 1.3, a refused certificate shows only after the handshake.
+        io::ErrorKind::InvalidData => denied(format!("TLS failed: {error}")),
+        _ => io::Error::other("the broker closed the connection"),
+    };
     let size = stream.read_u32().await.map_err(closed)? as usize;
     if size > REPLY_SIZE_MAX {
         return Err(malformed());
@@ -70,7 +79,11 @@ pub(super) async fn receive(mut stream: impl AsyncRead + Unpin) -> io::Result<Re
 }
 
 pub(super) fn malformed() -> io::Error {
-    io::Error::other("the reply is not that of a plaintext Kafka broker")
+    io::Error::other("the reply is not that of a Kafka broker")
+}
+
+pub(super) fn denied(cause: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, cause.into())
 }
 
 /// The unread part of a reply.
@@ -114,6 +127,7 @@ impl Reply {
     pub(super) fn success(&mut self, action: &str) -> io::Result<()> {
         match self.i16()? {
             0 => Ok(()),
+            TOPIC_AUTHORIZATION_FAILED => Err(denied(format!("not authorised to {action}"))),
             code => Err(io::Error::other(format!(
                 "cannot {action}: Kafka error {code}"
             ))),

@@ -80,6 +80,7 @@ const INAPPLICABLE: &[(&str, &[&str])] = &[
     ("backup list", &["endpoints"]),
     ("backup restore", &["endpoints"]),
     ("backup verify", &["endpoints"]),
+    ("bench compare", &["endpoints", "timeout"]),
     ("bench failover", &["endpoints", "timeout"]),
     ("bench gossip", &["endpoints", "timeout"]),
     ("bench report", &["endpoints", "timeout"]),
@@ -98,7 +99,7 @@ const INAPPLICABLE: &[(&str, &[&str])] = &[
 ];
 
 /// Verbs without `--endpoints` that still use the TLS flags.
-const WITH_TLS: [&str; 3] = ["init", "serve", "verify"];
+const WITH_TLS: [&str; 4] = ["bench report", "init", "serve", "verify"];
 
 /// The id of `--cluster NAME`.
 const CLUSTER: &str = "cluster_name";

@@ -10,10 +10,12 @@ use ringwood_net::ring::{Ring, RingOptions};
 use ringwood_testing::file_system::file_systems;
 use ringwood_testing::{
     Dev, Fleet, await_death, eventually, feed, json, next_line, pid_of, reserve_ports, ringwood,
-    skip, skip_journal_fill, stderr, tempdir,
+    skip, skip_journal_fill, stderr, tempdir, unused_address,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+
+use crate::security::secure_fleet;
 
 /// Runs `bench` for one second with these further arguments, and returns its report.
 fn measure(dev: &Dev, args: &[&str]) -> Value {
@@ -57,6 +59,96 @@ fn bench_readers_follow_the_end_or_loop_over_the_whole_log() {
         "{page}"
     );
     assert_eq!(dev.end(Signal::TERM), Some(0));
+}
+
+const SHORT: &str = "bench --rate 100 --warmup 0s --duration 100ms --timeout 60s";
+
+#[test]
+fn bench_uses_log_0_only_while_it_cannot_be_an_applications() {
+    let fleet = Fleet::start(1, "--logs log-0,a");
+    let uses_log_0 = |flags| fleet.json(&format!("{SHORT} {flags}"))["logs"][0] == "log-0";
+    assert!(uses_log_0("") && uses_log_0("--readers 1") && uses_log_0(""));
+    fleet.feed(
+        "append log-0",
+        "an order that is as long as a record of bench\n",
+    );
+    assert!(!uses_log_0("") && !uses_log_0("--logs 2") && uses_log_0("--log log-0"));
+    fleet.change("log delete log-0");
+    fleet.run("topic create log");
+    assert!(!uses_log_0(""));
+}
+
+#[test]
+fn an_interrupted_bench_prints_and_saves_a_result_that_can_be_compared() {
+    let fleet = Fleet::start(1, "--logs a");
+    let line = "bench --log a --rate 500 --warmup 0s --duration 100s --hdr-log run.hlog -o json";
+    let bench = fleet.command(line).stdout(Stdio::piped()).spawn().unwrap();
+    fleet.await_read("a", "there is load", |records| records.len() > 250);
+    kill_process(pid_of(&bench), Signal::INT).unwrap();
+    let output = bench.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(130));
+    let report = json(&output);
+    let [acked, seconds] = ["acked", "duration_s"].map(|it| report[it].as_f64().unwrap());
+    assert!(acked > 250.0 && seconds < 100.0, "{report}");
+    assert!((report["offered_per_s"].as_f64().unwrap() - 500.0).abs() < 5.0);
+    assert!(report["cautions"].to_string().contains("s of 100 s"));
+    let log = std::fs::read_to_string(fleet.dir("run.hlog")).unwrap();
+    assert!(log.contains(",HIST"), "{log}");
+
+    std::fs::write(fleet.dir("a.json"), &output.stdout).unwrap();
+    let same = fleet.json("bench compare a.json a.json --fail-if-worse");
+    assert_eq!(same["rows"][0]["before"]["median"], report["acked_per_s"]);
+    let too_fast = "bench --log a --rate 100M --payload 0 --warmup 0s --duration 1ms";
+    fleet.fails(
+        4,
+        &format!("{too_fast} --fail-if-invalid"),
+        "a run is invalid",
+    );
+}
+
+#[test]
+fn bench_logs_in_to_kafka_brokers() {
+    let broker = unused_address();
+    let mut fleet = secure_fleet(1, "--logs app-0", &format!("--kafka {broker}"));
+    fleet.run("user grant bob append --topics app");
+    fleet.feed("user password bob", "correct-horse");
+    let bench = format!("{SHORT} --kafka {broker} --log app-0");
+    assert_eq!(fleet.json(&bench)["acked"], 10);
+    fleet.tls = None;
+    let login = format!("{bench} --sasl-user bob --sasl-password-file password --sasl");
+    let secure = |mechanism| format!("{login} {mechanism} --tls-ca certs/ca.crt");
+    std::fs::write(fleet.dir("password"), "wrong").unwrap();
+    fleet.fails(8, &secure("scram-sha-256"), "wrong user name or password");
+    fleet.fails(8, &secure("oauthbearer"), "does not offer OAUTHBEARER");
+    fleet.fails(2, &format!("{login} plain"), "add --tls-ca");
+    std::fs::write(fleet.dir("password"), "correct-horse\n").unwrap();
+    for mechanism in ["SCRAM-SHA-256", "scram-sha-512", "plain"] {
+        assert_eq!(fleet.json(&secure(mechanism))["acked"], 10);
+    }
+}
+
+#[test]
+fn bench_counts_leader_changes_over_the_kafka_protocol() {
+    let mut fleet = Fleet::init(3, "--logs app-0");
+    let brokers = ["n1", "n2", "n3"].map(|name| {
+        let broker = unused_address();
+        fleet.serve(name, &format!("--kafka {broker}"));
+        broker
+    });
+    fleet.await_health();
+    let load = "--log app-0 --rate 100 --warmup 0s --duration 100s -o json";
+    let mut bench = fleet.command(&format!("bench --kafka {} {load}", brokers[0]));
+    let bench = bench.stdout(Stdio::piped()).spawn().unwrap();
+    fleet.await_read("app-0", "there is load", |records| records.len() > 50);
+    for name in ["n1", "n2"] {
+        fleet.run(&format!("leader transfer app-0 --to {name} --yes"));
+    }
+    fleet.await_leaders("n2 leads", |leaders| leaders == ["n2"]);
+    kill_process(pid_of(&bench), Signal::INT).unwrap();
+    assert_eq!(
+        json(&bench.wait_with_output().unwrap())["leader_changes"],
+        1
+    );
 }
 
 #[test]

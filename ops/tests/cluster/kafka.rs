@@ -86,8 +86,9 @@ impl Brokers {
 #[test]
 fn bench_counts_the_records_of_prepared_batches_with_every_codec() {
     let brokers = Brokers::start(1, "");
+    brokers.fleet.run("topic create log");
     let bench = format!(
-        "bench --kafka {} --logs 1 --warmup 0s --duration 500ms --timeout 60s",
+        "bench --kafka {} --log log-0 --warmup 0s --duration 500ms --timeout 60s",
         brokers.list()
     );
     let huge = format!("{bench} --prepared 9 --payload 1MiB");
@@ -117,7 +118,7 @@ fn bench_writes_and_reads_over_the_kafka_protocol() {
     );
     brokers.fleet.fails(
         5,
-        &format!("{bench} --timeout 1s"),
+        &format!("{bench} --log log-0 --timeout 1s"),
         "there is no partition 0 of topic log",
     );
     brokers.fleet.fails(
@@ -142,9 +143,14 @@ fn bench_writes_and_reads_over_the_kafka_protocol() {
         stored >= 600 && report["acked"] == stored && report["errors"] == 0,
         "{stored} {report}"
     );
-    let report = brokers
-        .fleet
-        .json(&format!("{bench} --closed --readers 1 --read-from start"));
+    // The topic exists now, and could be an application's.
+    for flags in ["", "--logs 1"] {
+        let line = format!("{bench} {flags} --rate 10 --timeout 60s");
+        assert_ne!(brokers.fleet.json(&line)["logs"][0], "log-0");
+    }
+    let report = brokers.fleet.json(&format!(
+        "{bench} --log log-0 --closed --readers 1 --read-from start"
+    ));
     assert!(
         report["readers"]["records"].as_u64() >= Some(200) && report["readers"]["errors"] == 0,
         "{report}"

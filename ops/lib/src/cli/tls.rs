@@ -17,7 +17,7 @@ pub const CA_FILE: &str = "ca.crt";
 pub const GOSSIP_KEY_FILE: &str = "gossip.key";
 
 // Clap does not read the variables: they must not reach `serve` or a benchmark's own cluster.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "tls_files")]
 pub struct Files {
     /// Connect with TLS, using this certificate [env: RINGWOOD_TLS_CERT]

@@ -1,11 +1,14 @@
 //! `bench`: turns flags into a load for `ringwood-bench`, and prints the report. The client and the
 //! load generator share this thread.
 
+mod brokers;
+mod compare;
 mod failover;
 mod frozen_disk;
 mod gossip;
 mod levers;
 pub(super) mod parse;
+mod progress;
 mod reads;
 mod report;
 mod scratch;
@@ -15,11 +18,13 @@ use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use ringwood_bench::annotated::Annotated;
 use ringwood_bench::breakdown::Breakdown;
+use ringwood_bench::control::Control;
 use ringwood_bench::environment::{Environment, command_line};
 use ringwood_bench::floor::{self, FloorError, FloorOptions};
 use ringwood_bench::floor_report::FloorReport;
@@ -41,12 +46,13 @@ use ringwood_net::ring::SpinMode;
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::{Global, parse_log_name};
 use ringwood_ops::cli::output::{self, Output};
+use ringwood_ops::cli::signals::Stop;
 use ringwood_ops::cli::units::{count_in, parse_duration};
 use ringwood_ops::cli::{address, refusal, signals};
 use ringwood_ops::remote::connect;
 use serde::Serialize;
 
-use self::target::{Target, parse_batch_size};
+use self::target::{Connection, Target, parse_batch_size};
 use crate::command::bench::parse::{
     ArrivalPattern, parse_arrivals, parse_ladder, parse_objective, parse_payload, parse_read_from,
 };
@@ -67,7 +73,7 @@ pub(super) const GRACE: Duration = Duration::from_secs(5);
 /// The default is an open loop: appends follow a fixed schedule, and latency counts from the
 /// scheduled time, which avoids coordinated omission. --closed keeps a fixed number of appends in
 /// flight instead, which understates stalls. The records stay in the log, unless it is a
-/// scratch log.
+/// scratch log. Ctrl-C ends the run, and prints and saves what it has measured.
 ///
 /// Latency rows:
 ///   response  scheduled to acknowledged
@@ -99,6 +105,7 @@ Examples:
   ringwood bench --rate 2000 --readers 1 --read-from start
   ringwood bench --kafka 127.0.0.1:9092 --logs 6 --closed --concurrency 4096 --readers 6
   ringwood bench --kafka 127.0.0.1:9092 --rate 2000000 --prepared 1000 --json-records --compression zstd
+  ringwood bench --kafka kafka-1:9093 --tls-ca ca.crt --sasl scram-sha-512 --sasl-user alice
   ringwood bench --slo p99=5ms --rate 20000
   ringwood bench --floor --dir /var/lib/ringwood"
 )]
@@ -168,14 +175,14 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_duration)]
     warmup: Duration,
 
-    /// Logs to append to, round-robin [default: log-0]
+    /// Logs to append to, round-robin [default: log-0, unless an application may use it]
     #[arg(long, value_name = "LOG,..", value_delimiter = ',')]
     #[arg(value_parser = parse_log_name)]
     log: Vec<String>,
 
     /// Append to a new log, or to --logs N new ones, and delete them afterwards
     ///
-    /// This is the default with --fence and no --log, and in a Ringwood cluster without log-0.
+    /// Without --log, this is the default with --fence, and wherever log-0 could be an application's.
     #[arg(long, conflicts_with_all = ["log", "floor"])]
     scratch: bool,
 
@@ -188,6 +195,9 @@ pub(crate) struct Args {
     #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',', value_parser = address::parse_kafka)]
     #[arg(conflicts_with_all = ["fence", "floor"])]
     kafka: Vec<String>,
+
+    #[command(flatten)]
+    sasl: brokers::Sasl,
 
     /// Size at which a Kafka batch ends, up to 1MiB
     #[arg(long, value_name = "SIZE", default_value = "256KiB", requires = "kafka", value_parser = parse_batch_size)]
@@ -221,6 +231,10 @@ pub(crate) struct Args {
     #[arg(value_parser = count_in::<usize>(1..=100))]
     repeats: usize,
 
+    /// Exit with 4 if a run is invalid
+    #[arg(long, conflicts_with_all = ["sweep", "slo", "floor"])]
+    fail_if_invalid: bool,
+
     /// Measure at increasing rates and find the knee, where rate / p99 is greatest
     ///
     /// The step is xFACTOR or +STEP. Stops after two consecutive runs miss their rate.
@@ -248,6 +262,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Subcommand {
+    Compare(compare::Args),
     Failover(failover::Args),
     Gossip(gossip::Args),
     Levers(levers::Args),
@@ -306,6 +321,7 @@ impl Args {
 
 pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure> {
     match args.subcommand.take() {
+        Some(Subcommand::Compare(args)) => return compare::run(&args, global),
         Some(Subcommand::Failover(args)) => return failover::run(&args, global).await,
         Some(Subcommand::Gossip(args)) => return gossip::run(&args, global),
         Some(Subcommand::Levers(args)) => return levers::run(&args, global).await,
@@ -320,34 +336,30 @@ pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure
     if args.floor {
         return run_floor(args.dir, global.output, environment);
     }
-    let client = match args.kafka.is_empty() {
-        true => Some(connect::open(global).await?),
-        false => None,
+    let connection = match &args.kafka[..] {
+        [] => Connection::Native(connect::open(global).await?),
+        kafka => {
+            target::partitions(&args.log)?;
+            Connection::Kafka(brokers::open(kafka, &args.sasl, global).await?)
+        }
     };
     if args.log.is_empty() {
-        let lacks_default = client
-            .as_ref()
-            .is_some_and(|it| it.log_id("log-0").is_none());
-        args.scratch |= args.fence.is_some() || args.logs.is_none() && lacks_default;
-        let prefix = match args.scratch {
-            true => scratch::prefix(),
-            false => "log".into(),
-        };
-        let name = |number| format!("{prefix}-{number}");
-        args.log = (0..args.logs.unwrap_or(1)).map(name).collect();
+        scratch::choose_logs(&connection, &mut args).await?;
     }
+    let listen = || Stop::listen().inspect(|_| exits_at_once.store(false, Ordering::SeqCst));
     if args.scratch {
-        let stop = signals::Stop::listen()?;
-        exits_at_once.store(false, Ordering::SeqCst);
-        return scratch::run(client, &args, global, environment, stop).await;
+        return scratch::run(connection, &args, global, environment, listen()?).await;
     }
-    let target = Target::open(client, &args, global).await?;
-    Bench::new(target, &args, global, environment).run().await
+    let target = Target::open(connection, &args, global).await?;
+    Bench::new(target, &args, global, environment)
+        .run(&mut listen()?)
+        .await
 }
 
 /// A target cluster and the benchmark settings.
 pub(super) struct Bench<'a> {
     target: Target,
+    control: Control,
     pub(super) environment: Environment,
     /// The command that reproduces the measurement.
     pub(super) command: String,
@@ -359,6 +371,7 @@ impl<'a> Bench<'a> {
     fn new(target: Target, args: &'a Args, global: &'a Global, environment: Environment) -> Self {
         Self {
             target,
+            control: Control::default(),
             environment,
             command: command_line(),
             args,
@@ -366,11 +379,22 @@ impl<'a> Bench<'a> {
         }
     }
 
-    async fn run(&self) -> Result<Exit, Failure> {
-        let result = match (&self.args.sweep, self.args.slo) {
-            (Some(ladder), _) => self.sweep(ladder).await,
-            (None, Some(objective)) => self.search(objective).await,
-            (None, None) => self.repeat().await,
+    /// After a signal, it prints what it has measured.
+    async fn run(&self, stop: &mut Stop) -> Result<Exit, Failure> {
+        let mut work = pin!(async {
+            match (&self.args.sweep, self.args.slo) {
+                (Some(ladder), _) => self.sweep(ladder).await,
+                (None, Some(objective)) => self.search(objective).await,
+                (None, None) => self.repeat().await,
+            }
+        });
+        let result = tokio::select! {
+            result = &mut work => result,
+            _ = stop.requested() => {
+                self.control.stop();
+                work.await.err().into_iter().for_each(output::message);
+                return Ok(Exit::Interrupted);
+            }
         };
         match result {
             Err(failure) => Err(self.target.explain(failure, self.args).await),
@@ -378,18 +402,39 @@ impl<'a> Bench<'a> {
         }
     }
 
+    /// Adds a run to a series, and returns whether to go on. An interrupted run is not comparable with
+    /// the others, so it counts only if there are none.
+    async fn add_run(
+        &self,
+        plan: &Plan,
+        runs: &mut Annotated<Vec<Report>>,
+    ) -> Result<bool, Failure> {
+        match self.measure(plan).await {
+            _ if self.control.is_stopped() && !runs.document.is_empty() => {
+                output::message(format!("interrupted after {} runs", runs.document.len()));
+            }
+            run => runs.push(run?),
+        }
+        Ok(!self.control.is_stopped())
+    }
+
     async fn repeat(&self) -> Result<Exit, Failure> {
         let plan = self.args.plan(self.args.rate, self.global);
         let mut runs = Annotated::new(Vec::new());
-        for _ in 0..self.args.repeats {
-            runs.push(self.measure(&plan).await?);
-        }
+        while runs.document.len() < self.args.repeats && self.add_run(&plan, &mut runs).await? {}
         let exit = acked(&runs.document);
+        let invalid = runs.document.iter().find_map(|run| run.invalid.clone());
         match self.args.repeats {
             1 => self.print(&runs.map(|mut runs| runs.remove(0)))?,
             _ => self.print(&runs.map(Repeats::new))?,
         }
-        exit
+        match invalid.filter(|_| self.args.fail_if_invalid && exit.is_ok()) {
+            Some(cause) => Err(
+                Failure::new(Exit::Unhealthy, format!("a run is invalid: {cause}"))
+                    .fix("lower the rate, or give the load generator more CPU"),
+            ),
+            None => exit,
+        }
     }
 
     async fn sweep(&self, ladder: &Ladder) -> Result<Exit, Failure> {
@@ -403,7 +448,9 @@ impl<'a> Bench<'a> {
         while let Some(rate) = ladder.next(&runs.document) {
             output::message(format!("at {rate}/s"));
             let plan = self.args.plan(rate, self.global);
-            runs.push(self.measure(&plan).await?);
+            if !self.add_run(&plan, &mut runs).await? {
+                break;
+            }
         }
         Ok(runs.map(Sweep::new))
     }
@@ -416,7 +463,18 @@ impl<'a> Bench<'a> {
             output::message(format!("at {rate}/s"));
             let mut plan = self.args.plan(rate, self.global);
             plan.duration = plan.duration.max(objective.duration_min(rate));
-            let run = self.measure(&plan).await?;
+            let run = self.measure(&plan).await;
+            if self.control.is_stopped() {
+                output::message("interrupted, so the search is incomplete");
+                match runs.document.is_empty() {
+                    true => self.print(&run?)?,
+                    false => {
+                        self.print(&runs.map(|runs| ObjectiveReport::new(objective, search, runs)))?
+                    }
+                }
+                return Ok(Exit::Interrupted);
+            }
+            let run = run?;
             // If nothing is acknowledged, a lower rate will not help.
             if run.document.acked == 0 {
                 self.print(&run)?;
@@ -451,16 +509,26 @@ impl<'a> Bench<'a> {
         let meter = Meter::start(window).map_err(timer_failure)?;
         let started = SystemTime::now();
         let warm = async {
-            tokio::time::sleep(plan.warmup).await;
-            let status = self.target.status().await;
+            self.sleep(plan.warmup).await;
+            let before = (self.target.status().await, self.target.epochs().await);
             // At a low rate, the last append comes well before the end of the readers' window.
             let rest = window.until.since(clock::now());
-            tokio::time::sleep(Duration::from_nanos(rest.0)).await;
-            Ok(status)
+            self.sleep(Duration::from_nanos(rest.0)).await;
+            Ok(before)
         };
         let stamps = matches!((&readers, self.args.read_from), (Some(_), ReadFrom::End));
-        let run = self.target.run(plan, stamps);
-        let (measured, before) = tokio::try_join!(run, warm).map_err(timer_failure)?;
+        let batch = self.args.prepared.unwrap_or(1) as u64;
+        let progress = progress::show(plan, &self.control, batch);
+        let run = self.target.run(plan, stamps, &self.control);
+        let (measured, (before, epochs)) = tokio::try_join!(run, warm).map_err(timer_failure)?;
+        drop(progress);
+        let (hiccups, reading) = (meter.end(), readers.map(Readers::end_timed));
+        if measured.window.duration().is_zero() {
+            return Err(Failure::new(
+                Exit::Interrupted,
+                "interrupted during the warm-up",
+            ));
+        }
         if let Some((path, file)) = log {
             let intervals = &measured.tally.intervals;
             let written = write_log(file, intervals, started + plan.warmup);
@@ -474,14 +542,18 @@ impl<'a> Bench<'a> {
             .with_breakdown(breakdown);
         let mut report = Annotated::new(report);
         if let Target::Kafka(target) = &self.target {
-            target.complete(&mut report.document);
+            target.complete(&mut report.document, epochs).await;
         }
-        report.hiccups.push(meter.end());
-        if let Some((reading, delivery)) = readers.map(Readers::end_timed) {
+        report.hiccups.push(hiccups);
+        if let Some((reading, delivery)) = reading {
             report.document.readers = Some(reading);
             report.append_to_reader.extend(delivery);
         }
         Ok(report)
+    }
+
+    async fn sleep(&self, span: Duration) {
+        let _ = tokio::time::timeout(span, self.control.stopped()).await;
     }
 
     fn print(&self, report: &(impl Serialize + Display)) -> Result<(), Failure> {

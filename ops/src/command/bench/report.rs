@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args as _, Command, FromArgMatches};
 use ringwood_bench::annotated::Annotated;
+use ringwood_bench::control::Control;
 use ringwood_bench::environment::Environment;
 use ringwood_bench::findings::{Document, Findings};
 use ringwood_bench::floor::{self, FloorOptions};
@@ -17,13 +18,13 @@ use ringwood_net::client::Client;
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
 use ringwood_ops::cli::signals::Stop;
-use ringwood_ops::cli::{address, output};
+use ringwood_ops::cli::{address, output, tls};
 use ringwood_ops::local::children::{Children, ChildrenOptions};
 use ringwood_ops::local::home::{Scratch, addresses};
 use ringwood_ops::remote::connect;
 
-use crate::command::bench::target::Target;
-use crate::command::bench::{self, Bench};
+use crate::command::bench::target::{Connection, Target};
+use crate::command::bench::{self, Bench, brokers};
 use crate::command::dev;
 
 /// The default log of `bench`.
@@ -125,6 +126,9 @@ pub(crate) struct Args {
     #[arg(conflicts_with_all = ["dir", "from"])]
     kafka: Vec<String>,
 
+    #[command(flatten)]
+    sasl: brokers::Sasl,
+
     /// Read results from these JSON files instead of measuring
     #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with_all = ["quick", "dir"])]
     from: Vec<PathBuf>,
@@ -136,8 +140,9 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let mut page = Page {
-        path: args.html,
+        path: args.html.clone(),
         findings: Findings::default(),
+        is_written: false,
     };
     // Read the inputs first, so that a bad file fails before the run.
     for path in &args.from {
@@ -147,25 +152,30 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     if let Some(path) = &args.rivals {
         page.findings.add_annotated(read_rivals(path)?);
     }
-    if !args.kafka.is_empty() {
+    let measured = if !args.kafka.is_empty() {
         page.check_writable()?;
-        measure_kafka(&args.kafka.join(","), args.quick, global, &mut page).await?;
+        measure_kafka(&args, global, &mut page).await
     } else if args.from.is_empty() {
         page.check_writable()?;
         let suite = if args.quick { &QUICK } else { &FULL };
-        measure(suite, args.dir.as_deref(), global, &mut page).await?;
+        measure(suite, args.dir.as_deref(), global, &mut page).await
     } else {
-        page.write()?;
-    }
+        page.write()
+    };
+    let exit = match measured {
+        Err(failure) if failure.exit() == Exit::Interrupted && page.is_written => Exit::Interrupted,
+        measured => measured.map(|()| Exit::Ok)?,
+    };
     bench::print(global.output, &page.findings)?;
     output::message(format!("wrote {}", page.path.display()));
-    Ok(Exit::Ok)
+    Ok(exit)
 }
 
 /// The results so far, and the path of the report.
 struct Page {
     path: PathBuf,
     findings: Findings,
+    is_written: bool,
 }
 
 impl Page {
@@ -186,7 +196,8 @@ impl Page {
         Ok(())
     }
 
-    fn write(&self) -> Result<(), Failure> {
+    fn write(&mut self) -> Result<(), Failure> {
+        self.is_written = true;
         let html = Html(&self.findings).to_string();
         std::fs::write(&self.path, html).map_err(|error| self.refused(&error))
     }
@@ -198,7 +209,7 @@ impl Page {
 }
 
 /// Reads the saved output of the command `printer`.
-fn read(path: &Path, printer: &str) -> Result<Vec<Annotated<Document>>, Failure> {
+pub(super) fn read(path: &Path, printer: &str) -> Result<Vec<Annotated<Document>>, Failure> {
     let text =
         ringwood_net::text::read(path).map_err(|error| read_failure(path, error, printer))?;
     Document::read_annotated(&text).map_err(|error| read_failure(path, error, printer))
@@ -241,6 +252,8 @@ async fn measure(
     let mut children = Children::start(&options).await?;
     let global = Global {
         endpoints: addresses,
+        // The TLS flags are for --kafka.
+        tls: tls::Files::default(),
         ..global.clone()
     };
     let measured = async {
@@ -265,14 +278,11 @@ async fn measure(
     ended
 }
 
-async fn measure_kafka(
-    brokers: &str,
-    is_quick: bool,
-    global: &Global,
-    page: &mut Page,
-) -> Result<(), Failure> {
+async fn measure_kafka(args: &Args, global: &Global, page: &mut Page) -> Result<(), Failure> {
+    let cluster = brokers::open(&args.kafka, &args.sasl, global).await?;
     let (mut stop, environment) = (Stop::listen()?, Environment::look());
-    let times = match is_quick {
+    let brokers = args.kafka.join(",");
+    let times = match args.quick {
         true => "--warmup 1s --duration 4s",
         false => "--duration 15s",
     };
@@ -284,7 +294,8 @@ async fn measure_kafka(
         let log = |index| format!("{topic}-{index}");
         args.log = (0..partition_count).map(log).collect();
         let bench = Bench {
-            target: Target::open(None, &args, global).await?,
+            target: Target::open(Connection::Kafka(cluster.clone()), &args, global).await?,
+            control: Control::default(),
             environment: environment.clone(),
             command,
             args: &args,
@@ -356,6 +367,7 @@ impl Cluster<'_> {
         args.log = vec![LOG.to_string()];
         let bench = Bench {
             target: Target::native(vec![self.client.clone()], args.log.clone()),
+            control: Control::default(),
             environment: self.environment.clone(),
             command,
             args: &args,

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use ringwood_bench::kafka::{Batching, Cluster, KafkaTarget, Prepared, Shape};
+use ringwood_bench::control::Control;
+use ringwood_bench::kafka::{Batching, Cluster, KafkaTarget, Partition, Prepared, Shape};
 use ringwood_bench::readers::{Readers, StartError};
 use ringwood_bench::target::ClusterTarget;
 use ringwood_bench::workload::{Measured, Plan};
@@ -15,11 +16,17 @@ use ringwood_ops::cli::units::parse_size;
 use ringwood_ops::remote::connect;
 use ringwood_ops::transfer::failure::append_failure;
 
-use super::Args;
+use super::{Args, brokers};
 use crate::command::dev;
 
 /// Kafka's default limit.
 const BATCH_SIZE_MAX: u64 = 1 << 20;
+
+/// The cluster, before the logs are chosen.
+pub(super) enum Connection {
+    Native(Client),
+    Kafka(Cluster),
+}
 
 pub(super) enum Target {
     /// With its first client.
@@ -40,19 +47,24 @@ impl Target {
         Self::Native(ClusterTarget::new(clients, logs), first)
     }
 
-    /// Without a `client`, the target is --kafka.
     pub(super) async fn open(
-        client: Option<Client>,
+        connection: Connection,
         args: &Args,
         global: &Global,
     ) -> Result<Self, Failure> {
-        let Some(client) = client else {
-            let batching = batching(args)?;
-            let cluster = open_kafka(args, global).await?;
-            let target = KafkaTarget::start(cluster, args.producers, batching);
-            return Ok(Self::Kafka(target));
+        let mut clients = match connection {
+            Connection::Native(client) => vec![client],
+            Connection::Kafka(cluster) => {
+                let (batching, cluster) = (batching(args)?, cluster.with(partitions(&args.log)?));
+                let creates = args.logs.is_some() || args.scratch;
+                cluster.prepare(creates).await.map_err(brokers::failure)?;
+                return Ok(Self::Kafka(KafkaTarget::start(
+                    cluster,
+                    args.producers,
+                    batching,
+                )));
+            }
         };
-        let mut clients = vec![client];
         if args.logs.is_some() {
             create_missing(&clients[0], &args.log).await?;
         }
@@ -67,11 +79,16 @@ impl Target {
     }
 
     /// With `stamps`, records carry their send time.
-    pub(super) async fn run(&self, plan: &Plan, stamps: bool) -> io::Result<Measured> {
+    pub(super) async fn run(
+        &self,
+        plan: &Plan,
+        stamps: bool,
+        control: &Control,
+    ) -> io::Result<Measured> {
         match self {
-            Self::Native(target, _) => target.run(plan, stamps).await,
+            Self::Native(target, _) => target.run_under(plan, stamps, control).await,
             Self::Kafka(target) => {
-                let measured = target.run(plan, stamps).await;
+                let measured = target.run(plan, stamps, control).await;
                 target
                     .first_error()
                     .inspect(|error| output::message(format!("a producer failed: {error}")));
@@ -85,6 +102,14 @@ impl Target {
         match self {
             Self::Native(target, _) => target.status().await,
             Self::Kafka(_) => Vec::new(),
+        }
+    }
+
+    /// Ringwood's own acknowledgements name their terms instead.
+    pub(super) async fn epochs(&self) -> Option<Vec<(i32, i32)>> {
+        match self {
+            Self::Native(..) => None,
+            Self::Kafka(target) => target.epochs().await,
         }
     }
 
@@ -144,22 +169,10 @@ fn batching(args: &Args) -> Result<Batching, Failure> {
         .map_err(|cause| Failure::new(Exit::Usage, cause).fix("lower --prepared or --payload"))
 }
 
-async fn open_kafka(args: &Args, global: &Global) -> Result<Cluster, Failure> {
-    let partitions: Result<_, String> = args.log.iter().map(|log| log.parse()).collect();
-    let partitions = partitions.map_err(|cause| {
+pub(super) fn partitions(logs: &[String]) -> Result<Vec<Partition>, Failure> {
+    let partitions: Result<_, String> = logs.iter().map(|log| log.parse()).collect();
+    partitions.map_err(|cause| {
         Failure::new(Exit::Usage, cause).fix("give --log as TOPIC-INDEX, such as orders-0")
-    })?;
-    let opened = Cluster::open(
-        &args.kafka,
-        partitions,
-        args.logs.is_some() || args.scratch,
-        global.timeout(),
-    );
-    opened.await.map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => Failure::new(Exit::Refused, error)
-            .fix("create it, or use --scratch, or --logs N, which creates the topic 'log' if that is missing"),
-        _ => Failure::new(Exit::Unreachable, error)
-            .fix("set --kafka to a broker that needs no TLS or login"),
     })
 }
 

@@ -1,0 +1,140 @@
+//! Reaches the brokers of `--kafka`, with the TLS flags and a SASL login.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use ringwood_bench::kafka::{Cluster, Login, Mechanism, Security};
+use ringwood_net::security::pem;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::{output, tls};
+use rustls::{ClientConfig, RootCertStore};
+
+const PASSWORD_VARIABLE: &str = "RINGWOOD_SASL_PASSWORD";
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Sasl {
+    /// Log in to the Kafka brokers: scram-sha-256, scram-sha-512, plain or oauthbearer
+    ///
+    /// --tls-ca turns TLS on, and --tls-cert also shows a certificate. plain and oauthbearer need TLS.
+    #[arg(long = "sasl", value_name = "MECHANISM", requires = "kafka")]
+    mechanism: Option<Mechanism>,
+
+    /// The user for --sasl
+    #[arg(long = "sasl-user", value_name = "NAME", requires = "mechanism")]
+    user: Option<String>,
+
+    /// File with the password or token for --sasl [default: the value of RINGWOOD_SASL_PASSWORD]
+    #[arg(
+        long = "sasl-password-file",
+        value_name = "FILE",
+        requires = "mechanism"
+    )]
+    password_file: Option<PathBuf>,
+}
+
+impl Sasl {
+    fn login(&self, has_tls: bool) -> Result<Option<Login>, Failure> {
+        let Some(mechanism) = self.mechanism else {
+            return Ok(None);
+        };
+        let usage = |cause, fix| Failure::new(Exit::Usage, cause).fix(fix);
+        if !has_tls && [Mechanism::Plain, Mechanism::OauthBearer].contains(&mechanism) {
+            let cause = "without TLS, this mechanism would show the password to the network";
+            return Err(usage(cause, "add --tls-ca FILE"));
+        }
+        if self.user.is_none() && mechanism != Mechanism::OauthBearer {
+            return Err(usage("--sasl needs a user", "add --sasl-user NAME"));
+        }
+        let password = match &self.password_file {
+            Some(path) => ringwood_net::text::read(path).map_err(|error| bad_file(path, error))?,
+            None => std::env::var(PASSWORD_VARIABLE).unwrap_or_default(),
+        };
+        let password = password.trim_end_matches(['\r', '\n']).to_owned();
+        if password.is_empty() {
+            let fix = "give --sasl-password-file FILE, or set RINGWOOD_SASL_PASSWORD";
+            return Err(usage("--sasl needs a password or token", fix));
+        }
+        let user = self.user.clone().unwrap_or_default();
+        Ok(Some(Login {
+            mechanism,
+            user,
+            password,
+        }))
+    }
+}
+
+/// Checks that a broker answers and admits the user.
+pub(super) async fn open(
+    brokers: &[String],
+    sasl: &Sasl,
+    global: &Global,
+) -> Result<Cluster, Failure> {
+    let tls = client_config(&global.tls)?;
+    let login = sasl.login(tls.is_some())?;
+    let has_login = login.is_some();
+    let mut cluster = Cluster::new(brokers, Security { tls, login }, global.timeout());
+    let mut reached = cluster.prepare(false).await;
+    // A profile or the environment may name a certificate that is meant for the nodes' own port.
+    if let Err(error) = &reached
+        && error.kind() == ErrorKind::Unsupported
+        && !has_login
+    {
+        output::message(format!("warning: {error}, so this measures plaintext"));
+        cluster = Cluster::new(brokers, Security::default(), global.timeout());
+        reached = cluster.prepare(false).await;
+    }
+    reached.map(|()| cluster).map_err(failure)
+}
+
+pub(super) fn failure(error: io::Error) -> Failure {
+    let (exit, fix) = match error.kind() {
+        ErrorKind::NotFound => (Exit::Refused, "create it, or use --scratch"),
+        ErrorKind::PermissionDenied => (
+            Exit::Auth,
+            "check the TLS and SASL flags, and that the user may write to the topic of --log",
+        ),
+        _ => (
+            Exit::Unreachable,
+            "check --kafka; a broker with TLS needs --tls-ca, and also --tls-cert or --sasl",
+        ),
+    };
+    Failure::new(exit, error).fix(fix)
+}
+
+fn bad_file(path: &Path, cause: impl std::fmt::Display) -> Failure {
+    Failure::new(Exit::Refused, format!("{}: {cause}", path.display()))
+}
+
+/// Unlike the nodes' own port, a broker may take a client without a certificate.
+fn client_config(files: &tls::Files) -> Result<Option<Arc<ClientConfig>>, Failure> {
+    let beside = files
+        .tls_cert
+        .as_ref()
+        .map(|it| it.with_file_name(tls::CA_FILE));
+    let Some(ca) = files.tls_ca.clone().or(beside) else {
+        return Ok(None);
+    };
+    let read = |path: &Path| pem::read(path).map_err(|cause| bad_file(path, cause));
+    let chain =
+        |path: &Path| pem::certificates(&read(path)?).map_err(|cause| bad_file(path, cause));
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(chain(&ca)?);
+    #[expect(deprecated, reason = "the nodes use the same provider")]
+    let provider = rustls::crypto::ring::default_provider();
+    let builder = ClientConfig::builder_with_provider(provider.into())
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports them")
+        .with_root_certificates(roots);
+    let Some(certificate) = &files.tls_cert else {
+        return Ok(Some(builder.with_no_client_auth().into()));
+    };
+    let path = files
+        .tls_key
+        .clone()
+        .unwrap_or_else(|| tls::key_of(certificate));
+    let key = pem::private_key(&read(&path)?).map_err(|cause| bad_file(&path, cause))?;
+    let config = builder.with_client_auth_cert(chain(certificate)?, key);
+    Ok(Some(config.map_err(|cause| bad_file(&path, cause))?.into()))
+}

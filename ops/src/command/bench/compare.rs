@@ -1,0 +1,57 @@
+//! `bench compare`: whether two saved results differ.
+
+use std::path::{Path, PathBuf};
+
+use ringwood_bench::difference::{Difference, Verdict};
+use ringwood_bench::findings::Document;
+use ringwood_bench::report::Report;
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+
+/// Compare two saved results, and tell whether they differ beyond their spread
+///
+/// Takes the output of 'bench -o json' or 'bench report -o json', and pairs the runs by their load.
+/// A figure is better or worse only if its two ranges do not overlap. Measure with --repeats 5: with
+/// fewer than four runs, the range is that of the intervals within them.
+#[derive(Debug, clap::Args)]
+#[command(
+    verbatim_doc_comment,
+    after_help = "\
+Examples:
+  ringwood bench --scratch --repeats 5 -o json > before.json
+  ringwood bench compare before.json after.json --fail-if-worse"
+)]
+pub(crate) struct Args {
+    /// The first result
+    before: PathBuf,
+
+    /// The second result
+    after: PathBuf,
+
+    /// Exit with 4 if any figure of the second result is worse
+    #[arg(long)]
+    fail_if_worse: bool,
+}
+
+pub(crate) fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
+    let difference =
+        Difference::new(&runs(&args.before)?, &runs(&args.after)?).ok_or_else(|| {
+            Failure::new(Exit::Refused, "the two results have no load in common")
+                .fix("save both with the same flags of 'ringwood bench -o json'")
+        })?;
+    super::print(global.output, &difference)?;
+    match args.fail_if_worse && difference.verdict == Verdict::Worse {
+        true => Err(Failure::new(Exit::Unhealthy, "the second result is worse")),
+        false => Ok(Exit::Ok),
+    }
+}
+
+fn runs(path: &Path) -> Result<Vec<Report>, Failure> {
+    let documents = super::report::read(path, "ringwood bench -o json")?;
+    let runs = documents.into_iter().flat_map(|it| match it.document {
+        Document::Run(run) => vec![*run],
+        Document::Sweep(sweep) => sweep.runs,
+        Document::Floor(_) | Document::Comparison(_) => Vec::new(),
+    });
+    Ok(runs.collect())
+}
