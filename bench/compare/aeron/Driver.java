@@ -47,7 +47,7 @@ public final class Driver {
     private static final List<String> IDLE_NAMES = List.of("yield", "backoff", "sleep", "rest");
     private static final List<ExecutorService> THREADS = Stream.generate(Executors::newSingleThreadExecutor).limit(3).toList();
     private static final List<Future<?>> RUNNING = new ArrayList<>();
-    private static volatile int idleChoice = 1;
+    private static volatile int idleChoice = IDLE_NAMES.indexOf("rest");
     private static volatile boolean isStopping;
 
     private Driver() {}
@@ -88,7 +88,7 @@ public final class Driver {
         config.consensusModuleContext().clusterDir().mkdirs();
         ClusteredServiceContainer.launch(config.clusteredServiceContext().idleStrategySupplier(Idle::new));
         AgentInvoker consensus = ConsensusModule.launch(config.consensusModuleContext()
-            .ingressChannel("aeron:udp").useAgentInvoker(true).idleStrategySupplier(Idle::new)).conductorAgentInvoker();
+            .appointedLeaderId(0).ingressChannel("aeron:udp").useAgentInvoker(true).idleStrategySupplier(Idle::new)).conductorAgentInvoker();
         start(consensus);
         while (ElectionState.get(config.consensusModuleContext().electionStateCounter()) != ElectionState.CLOSED) {
             Thread.sleep(100);

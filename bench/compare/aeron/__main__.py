@@ -31,6 +31,7 @@ JAVA = [
     # The driver fills its buffers when it creates them, which takes long on a small machine.
     *["-Daeron.term.buffer.length=4m", "-Daeron.ipc.term.buffer.length=4m", "-Daeron.cluster.log.channel=aeron:udp?term-length=8m"],
     *["-Daeron.driver.timeout=60000", "-Daeron.client.liveness.timeout=60s", "-Daeron.publication.unblock.timeout=90s"],
+    *["-Daeron.cluster.election.timeout=10s", "-Daeron.cluster.leader.heartbeat.timeout=30s"],
     # The client is silent during the other systems' turns.
     *["-Daeron.cluster.session.timeout=86400s", "-Daeron.cluster.message.timeout=120s"],
 ]
