@@ -29,12 +29,17 @@ pub use crate::disk::owner::IDENTITY_FILE;
 #[doc(hidden)]
 pub use catalog_file::{CATALOG_FILES, EXCLUDED_FILE, damaged_catalog_files};
 pub use join::{JoinError, join};
+pub(crate) use restore::replace_durably;
 pub use restore::restore;
 #[doc(hidden)]
 pub use shards::shard_directory;
 #[doc(hidden)]
 pub use stored::read_topology;
 pub(crate) use stored::{Addresses, Founding, raise_format};
+
+/// The addresses that the node has learned by gossip.
+#[doc(hidden)]
+pub const ADDRESSES_FILE: &str = "addresses";
 
 /// Name of the identity file's backup copy.
 pub const IDENTITY_COPY_FILE: &str = "node.toml.copy";

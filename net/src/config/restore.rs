@@ -146,7 +146,7 @@ pub(super) fn recover_text(dir: &Path) -> Option<Vec<u8>> {
     merged.find(is_valid)
 }
 
-pub(super) fn replace_durably(dir: &Path, name: &str, bytes: &[u8]) -> std::io::Result<()> {
+pub(crate) fn replace_durably(dir: &Path, name: &str, bytes: &[u8]) -> std::io::Result<()> {
     // A killed process may have left this file.
     match fs::remove_file(dir.join(format!("{name}.new"))) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),

@@ -5,6 +5,7 @@
 
 pub(crate) mod board;
 pub(crate) mod key;
+mod learned;
 mod seeds;
 pub(crate) mod service;
 

@@ -14,7 +14,7 @@ const RESULT_COUNT_MAX: usize = 256;
 pub(super) struct Seeds {
     /// A host name appears after its first lookup, and keeps its addresses if a later one fails.
     pub(super) addresses: BTreeMap<NodeId, Vec<SocketAddr>>,
-    configured: BTreeMap<NodeId, String>,
+    pub(super) configured: BTreeMap<NodeId, String>,
     requests: Sender<Vec<(NodeId, String)>>,
     results: Receiver<(NodeId, String, Vec<SocketAddr>)>,
 }

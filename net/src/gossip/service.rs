@@ -4,6 +4,7 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -12,10 +13,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use ringwood_core::frame::v2::{MemberStatus, Members};
 use ringwood_core::gossip::{Config, Effect, Gossip, Input, Key, PACKET_SIZE_MAX, Profile, State};
 use ringwood_core::id::Nanos;
+use ringwood_core::topology::Level;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 
 use super::Member;
 use super::board::Board;
+use super::learned::Learned;
 use super::seeds::Seeds;
 use crate::clock;
 use crate::config::Identity;
@@ -36,6 +39,7 @@ const BATCH_LENGTH_MAX: usize = 256;
 /// Everything that the thread starts from.
 pub(crate) struct Plan {
     pub(crate) identity: Identity,
+    pub(crate) dir: PathBuf,
     /// The address of the node's TCP listener.
     pub(crate) address: SocketAddr,
     pub(crate) rack: String,
@@ -102,6 +106,9 @@ struct Driver {
     gossip: Gossip,
     socket: io::Result<UdpSocket>,
     seeds: Seeds,
+    learned: Learned,
+    /// Earlier releases do not know the file of `learned`.
+    may_store: bool,
     leave: Arc<OwnedFd>,
     /// When and from where the latest packet with another key came.
     wrong_key: Option<(Nanos, SocketAddr)>,
@@ -137,6 +144,8 @@ impl Driver {
             gossip: Gossip::new(clock::now(), config),
             socket: bind(plan.address),
             seeds: Seeds::start()?,
+            learned: Learned::load(plan.dir.clone(), plan.notices.clone())?,
+            may_store: false,
             plan,
             leave,
             wrong_key: None,
@@ -154,6 +163,8 @@ impl Driver {
                 for removed in self.seeds.follow(&topology) {
                     self.step(Input::Unseed(removed));
                 }
+                self.learned.follow(&self.seeds.configured);
+                self.may_store = topology.level >= Level::V4;
             }
             if retry_at <= now {
                 retry_at = now.after(RETRY_INTERVAL);
@@ -168,7 +179,11 @@ impl Driver {
             self.receive();
             if self.gossip.deadline() <= now {
                 self.seeds.collect();
-                for (id, addresses) in self.seeds.addresses.clone() {
+                let mut seeds = self.seeds.addresses.clone();
+                for (id, address) in self.learned.moved() {
+                    seeds.entry(id).or_default().push(address);
+                }
+                for (id, addresses) in seeds {
                     self.step(Input::Seed(id, &addresses));
                 }
                 self.step(Input::Tick);
@@ -264,12 +279,18 @@ impl Driver {
         {
             self.plan.notices.report(format!("gossip: {problem}"));
         }
-        let moved = self.seeds.addresses.iter().filter_map(|(id, configured)| {
-            let address = self.gossip.member(*id)?.profile.address;
-            (!address.ip().is_unspecified() && !configured.contains(&address))
-                .then_some((*id, address))
-        });
-        self.plan.board.publish_moved(moved.collect());
+        for (id, configured) in &self.seeds.addresses {
+            if let Some(member) = self.gossip.member(*id) {
+                let address = Some(member.profile.address);
+                let moved =
+                    address.filter(|it| !it.ip().is_unspecified() && !configured.contains(it));
+                self.learned.set(*id, &self.seeds.configured[id], moved);
+            }
+        }
+        if self.may_store {
+            self.learned.store();
+        }
+        self.plan.board.publish_moved(self.learned.moved());
         let mut members: Vec<_> = self.gossip.members().map(Member::new).collect();
         // A removed node is listed only while it runs.
         members.retain(|it| {

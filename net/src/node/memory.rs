@@ -48,6 +48,19 @@ pub(super) struct Shares {
 }
 
 impl Settings {
+    /// As `divide`, but a total that has become too small for the shards gives each use its least.
+    pub(super) fn divide_or_least(&self, shard_count: usize) -> Shares {
+        let least = Self {
+            total: None,
+            available: self.total,
+            ..*self
+        };
+        let shares = self
+            .divide(shard_count)
+            .or_else(|_| least.divide(shard_count));
+        shares.expect("the other settings were checked")
+    }
+
     /// The write cache, the clients and the listener grow in step from their least to their full size. The read
     /// cache gets half of the rest. The other half is left for the logs' indexes and the kernel.
     pub(super) fn divide(&self, shard_count: usize) -> Result<Shares, String> {

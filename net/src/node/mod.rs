@@ -451,7 +451,7 @@ impl NodeBuilder {
             warnings,
         } = self.check_against(&founding)?;
         let shard_count = usize::from(topology.shard_count);
-        let shares = self.memory.divide(shard_count).expect("checked above");
+        let shares = self.memory.divide_or_least(shard_count);
         let cpus = self.cpus.unwrap_or_else(|| match shard_count {
             1 => Vec::new(),
             _ => cores_for(0, 1, shard_count * cores::per_shard(self.is_polled)),
@@ -559,6 +559,7 @@ impl NodeBuilder {
         let control = ControlThread::start(setup, catalog, events).map_err(StartError::Thread)?;
         let gossip = Service::start(service::Plan {
             identity: identity.clone(),
+            dir: absolute_dir.clone(),
             address,
             rack,
             key,

@@ -199,6 +199,33 @@ fn peers_and_clients_find_a_node_that_restarts_on_a_new_address() {
 }
 
 #[test]
+fn learned_addresses_survive_a_restart_of_all_nodes() {
+    let home = tempdir();
+    let nodes = Nodes::init(current(), home.path(), 2, "--logs a");
+    let mut served = nodes.serve_all(current(), "");
+    nodes.await_health(current());
+    let moved = [unused_address(), unused_address()];
+    let serve = |at: usize| nodes.serve(current(), at, &format!("--listen {}", moved[at]));
+    for at in 0..2 {
+        drop(served.remove(0));
+        served.push(serve(at));
+        for dir in &nodes.dirs {
+            eventually("each node stores the address", || {
+                fs::read_to_string(dir.join("addresses")).is_ok_and(|it| it.contains(&moved[at]))
+            });
+        }
+    }
+    served.clear();
+    served.extend([serve(0), serve(1)]);
+    let append = format!("append a --count 1 --endpoints {}", moved[0]);
+    eventually("both nodes store a record", || {
+        feed(&mut nodes.client(current(), &append), b"")
+            .status
+            .success()
+    });
+}
+
+#[test]
 fn a_released_peer_without_gossip_is_named_and_never_declared_dead() {
     let Some(old) = &compat::released() else {
         return;

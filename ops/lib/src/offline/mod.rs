@@ -377,6 +377,7 @@ impl Directory {
                 IDENTITY_FILE,
                 PINS_FILE,
                 IDENTITY_COPY_FILE,
+                ringwood_net::config::ADDRESSES_FILE,
                 "lock",
                 "lost+found",
                 "journal.made",
