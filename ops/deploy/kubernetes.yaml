@@ -1,4 +1,4 @@
-# Three nodes without TLS. See docs/operate/deploying.md.
+# Three nodes. They use TLS once the Secret ringwood-tls exists. See docs/operate/deploying.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:

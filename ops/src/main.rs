@@ -50,6 +50,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Verb::Log(args) => log::run(args, &global).await,
         Verb::Topic(args) => command::topic::run(args, &global).await,
         Verb::Status(args) => status::run(args, &global).await,
+        Verb::BugReport(args) => command::bug_report::run(args, &global).await,
         Verb::Member(args) => admin::member::run(args, &global).await,
         Verb::Node(args) => admin::node::run(args, &global).await,
         Verb::Leader(args) => admin::leader::run(args, &global).await,
@@ -73,7 +74,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Verb::Verify(args) => verify::run(&args, &global).await,
         Verb::Dump(args) => dump::run(&args, &global),
         Verb::Recover(args) => recover::run(args).await,
-        Verb::Unpin(args) => unpin::run(&args),
+        Verb::Unpin(args) => unpin::run(&args, &global),
         Verb::Generate(args) => generate::run(args),
         Verb::Sim(args) => sim::run(&args, &global).await,
     };

@@ -18,16 +18,11 @@ pub fn command(program: &str, args: &str) -> Command {
 
 /// Keeps the developer's own cluster out of the tests.
 pub fn clear_environment(command: &mut Command) {
-    for name in [
-        "ENDPOINTS",
-        "CLUSTER",
-        "PROFILE",
-        "TLS_CERT",
-        "TLS_KEY",
-        "TLS_CA",
-    ] {
+    for name in ["ENDPOINTS", "CLUSTER", "TLS_CERT", "TLS_KEY", "TLS_CA"] {
         command.env_remove(format!("RINGWOOD_{name}"));
     }
+    // Empty, it also overrides `profile use`.
+    command.env("RINGWOOD_PROFILE", "");
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("RINGWOOD_SERVE_") {
             command.env_remove(name);

@@ -13,6 +13,8 @@ use ringwood_ops::remote::connect;
 use ringwood_ops::remote::survey::{Log, Survey, lacks_quorum};
 use serde::Serialize;
 
+use crate::command::unasked::{Unasked, print_steps};
+
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// This many of the longest names fit in one request.
 const EPOCH_COUNT_MAX: usize = 2048;
@@ -44,6 +46,9 @@ pub(super) struct Args {
     /// Recover every log that has no leader because of unsure replicas
     #[arg(long, conflicts_with = "logs")]
     all: bool,
+
+    #[command(flatten)]
+    flags: Unasked,
 }
 
 /// The document of `log accept-loss -o json`. Fields are only ever added.
@@ -78,6 +83,30 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         .map(|log| log.name.clone())
         .collect();
     validate(&survey, &stuck)?;
+    if args.flags.dry_run {
+        let step = |log: &Log| {
+            let end = log
+                .end_offset
+                .map_or("its last intact record".into(), |it| {
+                    format!("offset {}", it.0)
+                });
+            format!(
+                "continue {} from its most complete replica; acknowledged records from {end} on may be lost, and their offsets used again",
+                log.name
+            )
+        };
+        let mut steps = Vec::from_iter(leaderless(&survey, &stuck).into_iter().map(step));
+        if survey.has_catalog_alarm() {
+            steps.push("do the same for the catalog, which may lose its latest changes".into());
+        }
+        if survey.has_kept_log_alarm() {
+            steps.push(
+                "do the same for the compacted records of these logs, where they have no leader"
+                    .into(),
+            );
+        }
+        return print_steps(global, &steps);
+    }
     if overview.as_ref().is_some_and(|it| it.problem.is_some()) {
         accept_for_catalog(&client, &survey, deadline).await;
     }

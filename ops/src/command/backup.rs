@@ -29,6 +29,7 @@ use serde_json::{Value, json};
 
 use super::admin::print;
 use super::init::{layout_failure, parse_shards, parse_voter};
+use super::unasked::{Unasked, print_steps};
 
 /// A backup should outlast an election, a paused node, or a restart of the store.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
@@ -96,6 +97,8 @@ enum Subcommand {
         /// Its name in the cluster, which must be free [default: the same]
         #[arg(long = "as", value_name = "NAME", value_parser = parse_log_name)]
         new_name: Option<String>,
+        #[command(flatten)]
+        flags: Unasked,
     },
 }
 
@@ -183,7 +186,17 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             backup,
             name,
             new_name,
-        } => restore_log(&backup, &name, new_name.as_ref().unwrap_or(&name), global).await,
+            flags,
+        } => {
+            restore_log(
+                &backup,
+                &name,
+                new_name.as_ref().unwrap_or(&name),
+                flags,
+                global,
+            )
+            .await
+        }
         Subcommand::Verify(choice) => verify(&choice.open(global).await?, global).await,
         Subcommand::Restore(args) => restore(args, global).await,
     }
@@ -216,10 +229,27 @@ async fn restore_log(
     choice: &Choice,
     name: &str,
     new_name: &str,
+    flags: Unasked,
     global: &Global,
 ) -> Result<Exit, Failure> {
     let (backup, mut warnings) = (choice.open(global).await?, Vec::new());
     let mut targets = import::select(&backup, name, new_name)?;
+    if flags.dry_run {
+        let client = connect(global).await?;
+        let step = |it: &import::Target<'_>| {
+            let (name, copy) = (&it.name, &backup.manifest.logs[&it.group]);
+            let kept = backup.catalog.topology().logs[&it.group].kept;
+            let size = copy.size() + kept.map_or(0, |it| backup.manifest.logs[&it].size());
+            let records = format!("the records below offset {}, {}", copy.end, show(size));
+            match client.log_id(name) {
+                None => format!("create {name} with {records}"),
+                Some(_) => format!(
+                    "refuse {name}, which exists, unless this continues its restore with {records}"
+                ),
+            }
+        };
+        return print_steps(global, &Vec::from_iter(targets.iter().map(step)));
+    }
     let size = import::restore(
         &connect(global).await?,
         &backup,

@@ -8,6 +8,8 @@ use ringwood_ops::remote::connect;
 use ringwood_ops::transfer::failure::append_failure;
 use serde_json::json;
 
+use crate::command::unasked::Unasked;
+
 /// Raise or show a log's fencing token
 ///
 /// From then on the log refuses appends with a lower token, or with none. This cannot be undone.
@@ -28,16 +30,15 @@ pub(crate) struct Args {
     /// The new token [default: show the current one]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     token: Option<u64>,
-    /// Show which writers would be refused, and stop
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    flags: Unasked,
 }
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let Args {
         log,
         token,
-        dry_run,
+        flags: Unasked { dry_run, .. },
     } = args;
     let client = connect::open(global).await?;
     connect::require_log(&client, &log)?;

@@ -13,6 +13,7 @@ use ringwood_ops::remote::connect;
 use serde_json::{Value, json};
 
 use super::admin::print;
+use super::unasked::{Unasked, print_steps};
 
 /// Acquire, renew and release leases, which carry fencing tokens
 #[derive(Debug, clap::Args)]
@@ -44,7 +45,12 @@ enum Subcommand {
     /// Restart the TTL of a lease; exits with 5 if it was lost
     Renew(Held),
     /// Give up a lease
-    Release(Held),
+    Release {
+        #[command(flatten)]
+        held: Held,
+        #[command(flatten)]
+        flags: Unasked,
+    },
     /// List the leases and elections that have a holder
     List,
     /// Print the holder of a lease or election whenever it changes
@@ -85,7 +91,32 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             client.acquire_unmanaged_lease(&name, &holder, ttl).await,
         ),
         Subcommand::Renew(it) => ("renewed", client.renew_lease(&it.name, it.owner()).await),
-        Subcommand::Release(it) => ("released", client.release_lease(&it.name, it.owner()).await),
+        Subcommand::Release { held, flags } if flags.dry_run => {
+            let leases = client.leases().await.map_err(failure)?;
+            let is_meant = |it: &&LeaseInfo| {
+                it.name == held.name
+                    && held.token.is_none_or(|token| token == it.token)
+                    && held
+                        .holder
+                        .as_ref()
+                        .is_none_or(|holder| *holder == it.holder)
+            };
+            let it = leases.iter().find(is_meant).ok_or_else(|| {
+                let cause = format!(
+                    "{} is not held by that holder or with that token",
+                    held.name
+                );
+                Failure::new(Exit::Refused, cause).fix("see 'ringwood lease list'")
+            })?;
+            let step = format!(
+                "take {} from {}, with {} waiting for it",
+                it.name, it.holder, it.waiting
+            );
+            return print_steps(global, &[step]);
+        }
+        Subcommand::Release { held: it, .. } => {
+            ("released", client.release_lease(&it.name, it.owner()).await)
+        }
         Subcommand::List => return list(&client.leases().await.map_err(failure)?, global),
         Subcommand::Observe { name } => {
             let mut observer = client.observe(&name);

@@ -14,7 +14,9 @@ use ringwood_ops::remote::connect;
 use serde::Serialize;
 
 use super::accept_loss;
-use super::admin::logs;
+use super::admin::consequences::Extent;
+use super::admin::{logs, replica};
+use super::unasked::Unasked;
 
 /// How long a trim waits to learn what it deletes. It must also work on a log that cannot be read.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,6 +32,7 @@ pub(crate) struct Args {
 enum Subcommand {
     #[command(flatten)]
     Catalog(logs::Subcommand),
+    Move(replica::Args),
     Trim(Trim),
     Fence(super::fence::Args),
     Resolve(super::resolve::Args),
@@ -57,9 +60,8 @@ struct Trim {
     #[arg(long, value_name = "OFFSET", value_parser = parse_count::<u64>)]
     before: u64,
 
-    /// Show what would be deleted, and stop
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    flags: Unasked,
 }
 
 /// The document of `log trim -o json`.
@@ -76,6 +78,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     match args.subcommand {
         Subcommand::Catalog(subcommand) => logs::run(subcommand, global).await,
+        Subcommand::Move(args) => replica::run(args, global).await,
         Subcommand::Trim(args) => trim(args, global).await,
         Subcommand::Fence(args) => super::fence::run(args, global).await,
         Subcommand::Resolve(args) => super::resolve::run(args, global).await,
@@ -87,7 +90,7 @@ async fn trim(
     Trim {
         log,
         before,
-        dry_run,
+        flags: Unasked { dry_run, .. },
     }: Trim,
     global: &Global,
 ) -> Result<Exit, Failure> {
@@ -115,6 +118,19 @@ async fn trim(
         let first = start.max(before);
         let kept = describe(&log, first, end_offset, client.has_kept_log(&log));
         let deleted = deleted(Some(start));
+        if let Ok(Ok(overview)) =
+            tokio::time::timeout(global.timeout(), client.overview_with_sizes()).await
+            && let Some(view) = overview
+                .logs
+                .iter()
+                .find(|it| it.name == log && it.size.is_some())
+            && let Ok(extent) = Extent::of(&client, view).await
+        {
+            output::message(format!(
+                "bytes to delete: {}",
+                extent.below(before).bytes_text()
+            ));
+        }
         let text =
             format!("would delete {deleted}\nwould keep {kept}\ndry run: nothing was changed\n");
         (Some(start), first, text)

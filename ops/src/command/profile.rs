@@ -1,4 +1,4 @@
-//! `profile`: saves, lists and deletes client profiles.
+//! `profile`: saves, chooses, lists and deletes client profiles.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -10,6 +10,7 @@ use ringwood_ops::cli::profile::{self, Profile};
 use serde_json::json;
 
 use super::admin::print;
+use super::unasked::{Unasked, print_steps};
 
 /// Save a cluster's endpoints, name and TLS files under a name
 #[derive(Debug, clap::Args)]
@@ -17,7 +18,7 @@ use super::admin::print;
 Examples:
   ringwood profile save prod --endpoints a.example.com --cluster orders --tls-cert certs/alice.crt
   ringwood --profile prod status
-  export RINGWOOD_PROFILE=prod
+  ringwood profile use prod
 
 Each profile is a TOML file in ~/.config/ringwood/profiles, or below XDG_CONFIG_HOME.
 Flags and environment variables override it.")]
@@ -37,13 +38,24 @@ enum Subcommand {
         #[arg(long)]
         force: bool,
     },
-    /// List the profiles; '*' marks the one that RINGWOOD_PROFILE names
+    /// Use a profile in all later commands, unless --profile or RINGWOOD_PROFILE names another
+    Use {
+        /// The profile
+        #[arg(value_parser = parse_name, required_unless_present = "none")]
+        name: Option<String>,
+        /// Use no profile
+        #[arg(long, conflicts_with = "name")]
+        none: bool,
+    },
+    /// List the profiles; '*' marks the one in use
     List,
     /// Delete a profile; its TLS files stay
     Delete {
         /// The profile
         #[arg(value_parser = parse_name)]
         name: String,
+        #[command(flatten)]
+        flags: Unasked,
     },
 }
 
@@ -51,14 +63,40 @@ pub(crate) fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     match args.subcommand {
         Subcommand::Save { name, force } => save(&name, force, global),
         Subcommand::List => list(global),
-        Subcommand::Delete { name } => {
+        Subcommand::Use { name, .. } => choose(name.as_deref()),
+        Subcommand::Delete { name, flags } => {
             let path = profile::path(&name);
+            if flags.dry_run && path.exists() {
+                return print_steps(global, &[format!("delete {}", path.display())]);
+            }
             std::fs::remove_file(&path)
                 .map_err(|error| refused(&path, &error).fix("see 'ringwood profile list'"))?;
             output::message(format!("deleted {}", path.display()));
-            Ok(Exit::Ok)
+            match profile::chosen() == Some(name) {
+                true => choose(None),
+                false => Ok(Exit::Ok),
+            }
         }
     }
+}
+
+fn choose(name: Option<&str>) -> Result<Exit, Failure> {
+    if let Some(Err(error)) = name.map(Profile::read) {
+        output::message(error.to_string().trim_end());
+        return Ok(Exit::Usage);
+    }
+    let path = profile::choice_path();
+    write(&path, name.unwrap_or_default()).map_err(|error| refused(&path, &error))?;
+    output::message(name.map_or("using no profile".into(), |it| {
+        format!("using profile {it}")
+    }));
+    if profile::selected().as_deref() != name {
+        output::message(format!(
+            "warning: {} overrides this; unset it",
+            profile::VARIABLE
+        ));
+    }
+    Ok(Exit::Ok)
 }
 
 fn refused(path: &Path, error: &io::Error) -> Failure {
@@ -104,7 +142,7 @@ fn save(name: &str, replaces: bool, global: &Global) -> Result<Exit, Failure> {
             .fix("free some space, or set XDG_CONFIG_HOME to a writable directory")
     })?;
     output::message(format!(
-        "saved {}:\n{text}next: export {}={name}, or add --profile {name}",
+        "saved {}:\n{text}next: ringwood profile use {name}, or export {}={name}, or add --profile {name}",
         path.display(),
         profile::VARIABLE
     ));

@@ -36,6 +36,9 @@ pub(crate) struct Args {
     /// The cluster's name, instead of typing it at the prompt
     #[arg(long, value_name = "CLUSTER", alias = "cluster")]
     confirm: Option<String>,
+    /// Do not ask for the cluster's name
+    #[arg(long, short)]
+    yes: bool,
     /// Show what may be lost, and stop
     #[arg(long)]
     dry_run: bool,
@@ -56,6 +59,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     }
     let typed = match args.confirm {
         Some(name) => name,
+        None if args.yes => planned.identity.cluster_name.clone(),
         None => prompt("Type the cluster's name to continue:").await,
     };
     if typed != planned.identity.cluster_name {

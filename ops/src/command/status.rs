@@ -74,7 +74,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Debug, Serialize)]
-struct Document {
+pub(super) struct Document {
     #[serde(flatten)]
     survey: Survey,
     #[serde(flatten)]
@@ -123,7 +123,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     }
 }
 
-async fn collect(client: &Client) -> Document {
+pub(super) async fn collect(client: &Client) -> Document {
     let overview = tokio::time::timeout(CATALOG_TIMEOUT, client.overview_with_sizes())
         .await
         .ok()

@@ -4,8 +4,10 @@
 use std::path::PathBuf;
 
 use ringwood_ops::cli::exit::{Exit, Failure};
-use ringwood_ops::cli::flags::parse_name;
+use ringwood_ops::cli::flags::{Global, parse_name};
 use ringwood_ops::cli::{output, refusal};
+
+use crate::command::unasked::{Unasked, print_steps};
 
 /// Allow a node that lost its disk to rejoin with a new data directory
 ///
@@ -34,10 +36,26 @@ pub(crate) struct Args {
     /// Name of the node that lost its data directory
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     node: String,
+
+    #[command(flatten)]
+    flags: Unasked,
 }
 
-pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
+pub(crate) fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (dir, node) = (&args.dir, &args.node);
+    if args.flags.dry_run {
+        let identity =
+            ringwood_net::config::Identity::read(dir).map_err(|it| refusal::of_config(&it))?;
+        if identity.voters.iter().all(|it| it.name != *node) {
+            let cause = format!("cluster {} has no node {node}", identity.cluster_name);
+            return Err(Failure::new(Exit::Refused, cause));
+        }
+        let me = identity.node_name;
+        let step = format!(
+            "let {me} accept any data directory as {node}; records that only {node} has stored are then lost"
+        );
+        return print_steps(global, &[step]);
+    }
     let was_pinned = ringwood_net::unpin(dir, node).map_err(refusal::of_start)?;
     let dir = dir.display();
     let text = match was_pinned {

@@ -50,6 +50,9 @@ pub(crate) struct Args {
         value_parser = parse_address
     )]
     repair_from: Vec<String>,
+
+    #[command(flatten)]
+    flags: super::unasked::Unasked,
 }
 
 /// The result as JSON.
@@ -83,7 +86,7 @@ struct LogReport {
 
 pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
-    let report = match args.repair_from.is_empty() {
+    let report = match args.repair_from.is_empty() || args.flags.dry_run {
         true => examine(&Directory::lock(&args.dir)?)?,
         false => repair(args, global).await?,
     };

@@ -9,7 +9,7 @@ pub const KAFKA_PORT: u16 = 9092;
 pub const HTTP_PORT: u16 = 9401;
 
 /// Returns HOST:PORT, with `port` if the text has none. Does not resolve the host.
-pub(crate) fn with_port(text: &str, port: u16) -> Result<String, String> {
+pub fn with_port(text: &str, port: u16) -> Result<String, String> {
     let text = text.trim();
     let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
     let is_port = |text: &str| text.parse::<u16>().is_ok();

@@ -1,6 +1,6 @@
 //! Client profiles: one TOML file each, with the defaults for a cluster's endpoints, name and TLS files.
 //!
-//! No profile applies unless one is named, so that saving one never redirects a command or a script.
+//! No profile applies unless one is named or chosen with `profile use`, so that saving one never redirects a command or a script.
 
 use std::path::PathBuf;
 
@@ -14,8 +14,8 @@ pub const VARIABLE: &str = "RINGWOOD_PROFILE";
 pub(crate) const CONFLICT_FIX: &str = "unset the variable to use the profile; nothing was changed";
 const KEYS: [&str; 5] = ["endpoints", "cluster", "tls-cert", "tls-key", "tls-ca"];
 /// The verbs that delete data, or take away redundancy, access or the way back to an earlier release.
-pub const DESTRUCTIVE: &str = "log alter, log delete, log trim, log fence, log accept-loss, topic alter, \
-    topic delete, consumer seek, consumer delete, member remove, member replace, member set-address, \
+pub const DESTRUCTIVE: &str = "log alter, log delete, log trim, log move, log fence, log accept-loss, topic alter, \
+    topic delete, topic trim, consumer seek, consumer delete, member remove, member replace, member set-address, \
     node drain, op cancel, cluster set, cluster upgrade, user revoke, user password, user delete, \
     cert revoke, lease release, check perf";
 
@@ -81,9 +81,22 @@ pub fn names() -> Vec<String> {
     names
 }
 
-/// The profile that the environment names.
+/// The file in which `profile use` keeps a name.
+pub fn choice_path() -> PathBuf {
+    directory().with_file_name("current-profile")
+}
+
+/// The profile of `profile use`.
+pub fn chosen() -> Option<String> {
+    let name = std::fs::read_to_string(choice_path()).ok()?;
+    Some(name.trim().to_owned()).filter(|it| !it.is_empty())
+}
+
+/// The profile that the environment names, or else that of `profile use`. An empty variable names none.
 pub fn selected() -> Option<String> {
-    let name = std::env::var_os(VARIABLE)?;
+    let Some(name) = std::env::var_os(VARIABLE) else {
+        return chosen();
+    };
     Some(name.to_string_lossy().trim().to_owned()).filter(|it| !it.is_empty())
 }
 
@@ -140,6 +153,9 @@ pub fn apply(global: &mut Global) -> Result<(), clap::Error> {
     };
     let profile = Profile::read(&name)?;
     let is_destructive = global.profile.is_destructive;
+    if is_destructive && flag.is_none() && std::env::var_os(VARIABLE).is_none() {
+        output::message(format!("note: using profile {name}"));
+    }
     if let Some((given, own)) = global.cluster.as_ref().zip(profile.cluster.as_ref())
         && is_destructive
         && global.profile.is_cluster_from_variable

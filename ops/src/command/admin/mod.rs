@@ -3,11 +3,13 @@
 
 pub(crate) mod certificates;
 pub(crate) mod cluster;
+pub(crate) mod consequences;
 pub(crate) mod leader;
 pub(crate) mod logs;
 pub(crate) mod member;
 pub(crate) mod node;
 pub(crate) mod op;
+pub(crate) mod replica;
 pub(crate) mod topics;
 pub(crate) mod user;
 
@@ -266,11 +268,12 @@ impl Flags {
         self,
         client: &Client,
         change: Change,
-        plan: Plan,
+        mut plan: Plan,
         ask: Ask,
         global: &Global,
         completion: impl Future<Output = Result<(), Failure>>,
     ) -> Result<Exit, Failure> {
+        Box::pin(consequences::add(client, &change, &mut plan)).await;
         if !self.confirm(&plan, ask, global).await? {
             return Ok(Exit::Ok);
         }

@@ -20,6 +20,7 @@ use ringwood_ops::remote::connect::{self, catalog_failure};
 use serde_json::json;
 
 use super::{Ask, Flags, print};
+use crate::command::unasked::{Unasked, print_steps};
 
 const PASSWORD_SIZE_MAX: usize = 1024;
 
@@ -63,6 +64,8 @@ enum Subcommand {
         /// Remove the password
         #[arg(long)]
         remove: bool,
+        #[command(flatten)]
+        flags: Unasked,
     },
     /// Remove a user's grants, ACLs and password
     Delete {
@@ -143,8 +146,24 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         Subcommand::List => return list(global).await,
         Subcommand::Password {
             user,
+            remove,
+            flags,
+            ..
+        } if flags.dry_run => {
+            let change = ringwood_kafka::set_password(&user, (!remove).then_some(""));
+            let client = connect::open(global).await?;
+            client.plan(&change).await.map_err(catalog_failure)?;
+            let verb = if remove { "remove" } else { "set" };
+            let step = format!(
+                "{verb} the password of {user}, and end the connections that have logged in with the old one"
+            );
+            return print_steps(global, &[step]);
+        }
+        Subcommand::Password {
+            user,
             generate,
             remove,
+            ..
         } => return set_password(global, &user, generate, remove).await,
         Subcommand::Grant(it) => (
             Change::Grant {

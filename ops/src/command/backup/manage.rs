@@ -16,6 +16,7 @@ use serde_json::json;
 
 use super::{show, timeout, warn};
 use crate::command::admin::print;
+use crate::command::unasked::Unasked;
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("limit").required(true).multiple(true))]
@@ -28,9 +29,8 @@ pub(super) struct PruneArgs {
     /// Keep the backups up to this age (36h, 30d), and always the latest
     #[arg(long, group = "limit", value_name = "AGE", value_parser = parse_age)]
     keep_for: Option<Duration>,
-    /// Print what would be deleted, and stop
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    flags: Unasked,
 }
 
 pub(super) async fn list(store: &Store, is_long: bool, global: &Global) -> Result<Exit, Failure> {
@@ -86,9 +86,9 @@ pub(super) async fn prune(args: PruneArgs, global: &Global) -> Result<Exit, Fail
         count: args.keep.map_or(1, NonZeroUsize::get),
         age: args.keep_for,
     };
-    let it = prune::prune(&store, &keep, args.dry_run).await?;
+    let it = prune::prune(&store, &keep, args.flags.dry_run).await?;
     warn(&it.warnings);
-    let verb = if args.dry_run {
+    let verb = if args.flags.dry_run {
         "would delete"
     } else {
         "deleted"
@@ -102,7 +102,7 @@ pub(super) async fn prune(args: PruneArgs, global: &Global) -> Result<Exit, Fail
     );
     let document = json!({
         "schema": "ringwood.pruned/v1",
-        "dry_run": args.dry_run,
+        "dry_run": args.flags.dry_run,
         "kept": it.kept,
         "deleted": it.deleted,
         "objects": it.object_count,

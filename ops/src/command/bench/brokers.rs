@@ -1,15 +1,15 @@
 //! Reaches the brokers of `--kafka`, with the TLS flags and a SASL login.
 
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use ringwood_bench::kafka::{Cluster, Login, Mechanism, Security};
-use ringwood_net::security::pem;
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
-use ringwood_ops::cli::{output, tls};
-use rustls::{ClientConfig, RootCertStore};
+use ringwood_ops::cli::output;
+
+use crate::command::client_tls::{bad_file, client_config};
 
 const PASSWORD_VARIABLE: &str = "RINGWOOD_SASL_PASSWORD";
 
@@ -71,7 +71,7 @@ pub(super) async fn open(
     sasl: &Sasl,
     global: &Global,
 ) -> Result<Cluster, Failure> {
-    let tls = client_config(&global.tls)?;
+    let tls = client_config(&global.tls)?.map(Arc::new);
     let login = sasl.login(tls.is_some())?;
     let has_login = login.is_some();
     let mut cluster = Cluster::new(brokers, Security { tls, login }, global.timeout());
@@ -101,40 +101,4 @@ pub(super) fn failure(error: io::Error) -> Failure {
         ),
     };
     Failure::new(exit, error).fix(fix)
-}
-
-fn bad_file(path: &Path, cause: impl std::fmt::Display) -> Failure {
-    Failure::new(Exit::Refused, format!("{}: {cause}", path.display()))
-}
-
-/// Unlike the nodes' own port, a broker may take a client without a certificate.
-fn client_config(files: &tls::Files) -> Result<Option<Arc<ClientConfig>>, Failure> {
-    let beside = files
-        .tls_cert
-        .as_ref()
-        .map(|it| it.with_file_name(tls::CA_FILE));
-    let Some(ca) = files.tls_ca.clone().or(beside) else {
-        return Ok(None);
-    };
-    let read = |path: &Path| pem::read(path).map_err(|cause| bad_file(path, cause));
-    let chain =
-        |path: &Path| pem::certificates(&read(path)?).map_err(|cause| bad_file(path, cause));
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(chain(&ca)?);
-    #[expect(deprecated, reason = "the nodes use the same provider")]
-    let provider = rustls::crypto::ring::default_provider();
-    let builder = ClientConfig::builder_with_provider(provider.into())
-        .with_safe_default_protocol_versions()
-        .expect("the provider supports them")
-        .with_root_certificates(roots);
-    let Some(certificate) = &files.tls_cert else {
-        return Ok(Some(builder.with_no_client_auth().into()));
-    };
-    let path = files
-        .tls_key
-        .clone()
-        .unwrap_or_else(|| tls::key_of(certificate));
-    let key = pem::private_key(&read(&path)?).map_err(|cause| bad_file(&path, cause))?;
-    let config = builder.with_client_auth_cert(chain(certificate)?, key);
-    Ok(Some(config.map_err(|cause| bad_file(&path, cause))?.into()))
 }

@@ -22,7 +22,7 @@ const GROUPS: [(&str, &str); 8] = [
         "backup scrub verify inspect dump recover unpin",
     ),
     ("Measure and test", "bench check doctor sim"),
-    ("Help", "help generate"),
+    ("Help", "help bug-report generate"),
 ];
 
 /// The heading of the commands that are in no group.

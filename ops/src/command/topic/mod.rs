@@ -2,6 +2,7 @@
 
 mod consume;
 mod produce;
+mod trim;
 
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
@@ -21,6 +22,7 @@ pub(crate) struct Args {
 enum Subcommand {
     #[command(flatten)]
     Catalog(topics::Subcommand),
+    Trim(trim::Args),
     Produce(produce::Args),
     Consume(consume::Args),
 }
@@ -28,6 +30,7 @@ enum Subcommand {
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     match args.subcommand {
         Subcommand::Catalog(subcommand) => topics::run(subcommand, global).await,
+        Subcommand::Trim(args) => trim::run(args, global).await,
         Subcommand::Produce(args) => produce::run(args, global).await,
         Subcommand::Consume(args) => consume::run(args, global).await,
     }

@@ -345,7 +345,12 @@ impl<'a> Operator<'a> {
             before
         };
         self.world.note(format_args!("trim {name} before {before}"));
-        self.run(&format!("log trim {name} --before {before}"));
+        let (topic, index) = partition_of(name);
+        let args = match self.old_nodes.is_empty() && self.rng.bool() {
+            true => format!("topic trim {topic} -p {index} --before {before} --yes"),
+            false => format!("log trim {name} --before {before}"),
+        };
+        self.run(&args);
     }
 
     fn recreate_topic(&mut self) {
@@ -374,6 +379,24 @@ impl<'a> Operator<'a> {
         self.create((topic, logs));
     }
 
+    /// Moves a log's only replica to any other node.
+    fn move_replica(&mut self, log: &str) {
+        let (logs, to) = (self.cluster.fleet().json("log list"), self.any_node());
+        let found = logs["logs"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|it| it["name"] == log);
+        let from = found.unwrap()["replicas"][0].as_str().unwrap();
+        if from != to {
+            self.world
+                .note(format_args!("move {log} from {from} to {to}"));
+            self.run(&format!(
+                "log move {log} --from {from} --to {to} --yes --wait --timeout 60s"
+            ));
+        }
+    }
+
     /// Shrinks a partition to one replica, and grows it again before or after that move has ended.
     fn reassign(&mut self) {
         self.heal();
@@ -400,6 +423,9 @@ impl<'a> Operator<'a> {
                     eventually("it ends", || reassignments(&mut raw).is_empty());
                     let partition = describe(&mut raw, topic).remove(index as usize);
                     assert_eq!(partition.replica_nodes, brokers[..count]);
+                    if count == 1 {
+                        self.move_replica(log);
+                    }
                 }
             }
         }

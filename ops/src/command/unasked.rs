@@ -1,0 +1,28 @@
+//! `--dry-run` and `--yes` for the commands that act at once. Scripts rely on that, so they never ask.
+
+use ringwood_ops::cli::exit::{Exit, Failure};
+use ringwood_ops::cli::flags::Global;
+use serde_json::json;
+
+use super::admin::print;
+
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct Unasked {
+    /// Show what would change, and stop
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Has no effect, because this command never asks
+    #[arg(long = "yes", short = 'y')]
+    _yes: bool,
+}
+
+/// Prints the result of a dry run. Each step completes the words "this would".
+pub(crate) fn print_steps(global: &Global, steps: &[String]) -> Result<Exit, Failure> {
+    let text = String::from_iter(steps.iter().map(|step| format!("would {step}\n")));
+    let document = json!({ "schema": "ringwood.dry-run/v1", "steps": steps });
+    print(
+        global,
+        &document,
+        &(text + "dry run: nothing was changed\n"),
+    )
+}

@@ -1,0 +1,141 @@
+//! What plans and dry runs tell, and the operator's smaller commands.
+
+use std::fs;
+
+use ringwood_testing::{Fleet, feed, stderr, succeed, unused_address};
+use serde_json::Value;
+
+#[track_caller]
+fn assert_says(fleet: &Fleet, args: &str, words: &str) {
+    let text = fleet.run(args);
+    assert!(text.contains(words), "{args}: {text}");
+}
+
+#[test]
+fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
+    let fleet = Fleet::start(1, "--logs a");
+    fleet.run("append a --count 100 --size 1000");
+    let alter = "log alter a --dry-run --retain";
+    assert_says(
+        &fleet,
+        &format!("{alter}-size 10"),
+        "delete about 99 of the 100 records now",
+    );
+    assert_says(&fleet, &format!("{alter}-size 10"), "only 10 bytes");
+    assert_says(
+        &fleet,
+        &format!("{alter}-size 10GB"),
+        "delete none of the 100",
+    );
+    assert_says(
+        &fleet,
+        &format!("{alter}-for 1h"),
+        "delete up to 100 of the 100",
+    );
+    assert_says(&fleet, "log delete a --dry-run", "delete up to 100 records");
+
+    fleet.run("lease acquire l --holder me --ttl 1h");
+    for args in [
+        "log trim a --before 50",
+        "log fence a 5",
+        "log accept-loss a",
+        "user password bob",
+        "lease release l --holder me",
+        "unpin n1 --node n1",
+    ] {
+        assert_says(
+            &fleet,
+            &format!("{args} --dry-run --yes"),
+            "nothing was changed",
+        );
+    }
+    assert_says(&fleet, "lease list", "me");
+    assert!(!fleet.run("user list").contains("bob"));
+    assert_eq!(fleet.json("log describe a")["first_offset"], "0");
+
+    fleet.run("topic create t -p 2");
+    fleet.feed("topic produce t -p 0", "1\n2\n3\n");
+    fleet.feed("topic produce t -p 1", "4\n");
+    assert_says(
+        &fleet,
+        "topic alter t -c retention.ms=1h --dry-run",
+        "delete none of the 4",
+    );
+    let firsts = || fleet.column("topic describe t", "partitions", "first_offset");
+    fleet.fails(5, "topic trim t --before 2 --yes", "past the end of t-1");
+    fleet.fails(5, "topic trim t --all", "add --yes");
+    fleet.run("topic trim t --before-time 1h --yes");
+    assert_eq!(firsts(), ["0", "0"]);
+    fleet.run("topic trim t -p 0 --before 2 --yes");
+    assert_eq!(firsts(), ["2", "0"]);
+    fleet.run("topic trim t --all --yes");
+    assert_eq!(firsts(), ["3", "1"]);
+}
+
+#[test]
+fn one_replica_moves_by_node_names() {
+    let fleet = Fleet::start(2, "--logs a");
+    fleet.change("log create b --replicas 1");
+    fleet.feed("append b", "kept\n");
+    let holder = || fleet.json("log list")["logs"][1]["replicas"][0].clone();
+    let (from, to) = if holder() == "n1" {
+        ("n1", "n2")
+    } else {
+        ("n2", "n1")
+    };
+    fleet.fails(
+        5,
+        "log move a --from n1 --to n2",
+        "n2 has a replica of a already",
+    );
+    fleet.fails(5, "log move b --from n1 --to n9", "n9 is not a member");
+    for _ in 0..2 {
+        fleet.change(&format!("log move b --from {from} --to {to}"));
+        assert_eq!(holder(), to);
+    }
+    fleet.await_records("b", "kept\n");
+}
+
+#[test]
+fn a_node_starts_with_its_old_cpus_and_memory_after_the_shard_count_was_raised() {
+    let mut fleet = Fleet::start(1, "--logs a");
+    assert!(fleet.change("cluster set --shards 2").contains("--cpus"));
+    fleet.kill("n1");
+    let allowed = rustix::thread::sched_getaffinity(None).unwrap();
+    let cpu = (0..1024).find(|it| allowed.is_set(*it)).unwrap();
+    fleet.serve("n1", &format!("--cpus {cpu} --memory 700MiB"));
+    fleet.await_health();
+}
+
+#[test]
+fn a_chosen_profile_applies_and_a_bug_report_has_no_records_or_secrets() {
+    let (mut fleet, http) = (Fleet::init(1, "--logs a"), unused_address());
+    fleet.serve("n1", &format!("--http {http}"));
+    fleet.await_health();
+    fleet.feed("append a", "a-private-record\n");
+    fleet.feed("user password bob", "a-private-password");
+    let command = |args: &str| {
+        let mut command = fleet.command(args);
+        command
+            .env("XDG_CONFIG_HOME", fleet.dir(""))
+            .env_remove("RINGWOOD_PROFILE");
+        command
+    };
+    succeed(&mut command("profile save p"), "");
+    assert!(stderr(&feed(&mut command("profile use q"), b"")).contains("no profile 'q'"));
+    succeed(&mut command("profile use p"), "");
+    let mut report = command(&format!("bug-report report.json --http {http}"));
+    succeed(report.env_remove("RINGWOOD_ENDPOINTS"), "");
+    assert!(stderr(&feed(&mut report, b"")).contains("name a new file"));
+    succeed(&mut command("profile delete p"), "");
+    succeed(&mut command("log list"), "");
+
+    let text = fs::read_to_string(fleet.dir("report.json")).unwrap();
+    for secret in ["a-private", "stored_key", "salt"] {
+        assert!(!text.contains(secret), "{text}");
+    }
+    let report: Value = serde_json::from_str(&text).unwrap();
+    assert_eq!(report["status"]["nodes"][0]["name"], "n1");
+    assert_eq!(report["catalog"]["logs"][0]["name"], "a");
+    assert!(report["catalog"]["operations"].is_array() && report["metrics"][&http].is_array());
+}
