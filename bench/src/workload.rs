@@ -554,7 +554,7 @@ mod tests {
         async fn offer(&self, lane: usize, record: Bytes) -> Self::Pending {
             self.1.set(self.1.get() + 1);
             if self.1.get() == 3_000 {
-                tokio::time::sleep(STALL).await;
+                sleep(STALL).await;
             }
             self.0.offer(lane, record).await
         }
@@ -586,7 +586,7 @@ mod tests {
             self.1.set(self.1.get() + 1);
             match self.1.get() {
                 3_000 => std::thread::sleep(STALL),
-                3_001 => tokio::time::sleep(Duration::from_millis(1)).await,
+                3_001 => sleep(Duration::from_millis(1)).await,
                 _ => {}
             }
             self.0.offer(lane, record).await

@@ -222,7 +222,7 @@ mod tests {
     #[test]
     fn only_a_limit_that_is_set_counts() {
         let options = LogOptions::default().retain_size(Some(10));
-        assert_eq!(limits(&options.clone().retain_for(None)), [None, Some(10)]);
+        assert_eq!(limits(&options.retain_for(None)), [None, Some(10)]);
         assert_eq!(
             limits(&options.retain_for(Some(Duration::from_secs(3)))),
             [Some(3), Some(10)]
