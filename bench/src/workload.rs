@@ -160,6 +160,7 @@ pub(crate) async fn run_under<T: Target>(
     plan: &Plan,
     control: &Control,
 ) -> io::Result<Measured> {
+    let source = Source::new(plan.payload.sizes(plan.seed));
     let (started, cpu, machine) = (clock::now(), thread_cpu(), MachineTime::now());
     let mut window = Window::new(started, plan.warmup, plan.duration);
     let in_flight = RefCell::new(InFlight::new(window, plan.log_count, plan.lane_count()));
@@ -176,7 +177,7 @@ pub(crate) async fn run_under<T: Target>(
         target,
         schedule: &schedule,
         in_flight: &in_flight,
-        source: Source::new(plan.payload.sizes(plan.seed)),
+        source,
         lane_count: plan.lane_count(),
         window,
         backpressure: Cell::new((started, started)),
