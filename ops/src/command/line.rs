@@ -58,6 +58,7 @@ pub(crate) enum Verb {
     Bench(Box<command::bench::Args>),
     Check(command::check::Args),
     Doctor(command::doctor::Args),
+    BugReport(command::bug_report::Args),
     Init(command::init::Args),
     Serve(Box<command::serve::Args>),
     Inspect(command::inspect::Args),
@@ -80,9 +81,11 @@ const INAPPLICABLE: &[(&str, &[&str])] = &[
     ("backup list", &["endpoints"]),
     ("backup restore", &["endpoints"]),
     ("backup verify", &["endpoints"]),
+    ("bench compare", &["endpoints", "timeout"]),
     ("bench failover", &["endpoints", "timeout"]),
     ("bench gossip", &["endpoints", "timeout"]),
     ("bench report", &["endpoints", "timeout"]),
+    ("bug-report", &["output"]),
     ("doctor", &["endpoints", "timeout"]),
     ("inspect", &["endpoints", "timeout"]),
     ("verify", &["endpoints", "timeout"]),
@@ -91,6 +94,7 @@ const INAPPLICABLE: &[(&str, &[&str])] = &[
     ("generate completions", &["endpoints", "timeout", "output"]),
     ("generate man", &["endpoints", "timeout", "output"]),
     ("profile save", &["timeout", "output", "profile"]),
+    ("profile use", &["endpoints", "timeout", "output"]),
     ("profile list", &["endpoints", "timeout"]),
     ("profile delete", &["endpoints", "timeout", "output"]),
     ("cert init", &["endpoints", "timeout", "output"]),
@@ -98,7 +102,7 @@ const INAPPLICABLE: &[(&str, &[&str])] = &[
 ];
 
 /// Verbs without `--endpoints` that still use the TLS flags.
-const WITH_TLS: [&str; 3] = ["init", "serve", "verify"];
+const WITH_TLS: [&str; 4] = ["bench report", "init", "serve", "verify"];
 
 /// The id of `--cluster NAME`.
 const CLUSTER: &str = "cluster_name";
