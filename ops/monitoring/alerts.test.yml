@@ -343,3 +343,16 @@ tests:
             exp_annotations:
               summary: "The clients of some logs have waited an hour for a restore."
               description: "'ringwood log list' shows the logs. Run 'ringwood backup restore-log' unless it is running."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_log_rack_risk{job="ringwood",instance="n1",log="orders-0",rack="a"}', values: 1+0x40 }
+      - { series: 'ringwood_log_rack_risk{job="ringwood",instance="n2",log="orders-0",rack="a"}', values: 1+0x40 }
+      - { series: 'ringwood_log_rack_risk{job="ringwood",instance="n1",log="repaired",rack="a"}', values: 1+0x20 }
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: RingwoodRackRisk
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, log: orders-0, rack: a }
+            exp_annotations:
+              summary: "The loss of rack a would stop orders-0."
+              description: "'ringwood status' names all such logs, and what to do."

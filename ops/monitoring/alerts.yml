@@ -79,6 +79,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has less than 10 % of its disk free."
           description: "Appends are refused once it is full. Free space, trim logs or set retention."
+      - alert: RingwoodRackRisk
+        expr: max by (job, log, rack) (ringwood_log_rack_risk) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The loss of rack {{ $labels.rack }} would stop {{ $labels.log }}."
+          description: "'ringwood status' names all such logs, and what to do."
       - alert: RingwoodCorruptionNotRepaired
         expr: ringwood_corruptions_found_total > ringwood_corruptions_repaired_total
         for: 10m

@@ -42,6 +42,8 @@ pub enum Request {
     Operation(u64),
     /// `()` if every log keeps a live majority without this node.
     SafeToStop(String),
+    /// The same without all of these nodes. Release 0.1.3 refuses it.
+    SafeToStopAll(Vec<String>),
     /// `()`, once every node has been told to balance its leaders.
     BalanceLeaders,
     /// [`lease::Answer`], and the offset that follows the entry.

@@ -38,7 +38,7 @@ pub enum Change {
         /// The node that takes over.
         new: String,
     },
-    /// Spreads the replicas evenly over the members.
+    /// Adds missing replicas, and spreads all over the racks and members, by topic, size and count.
     BalanceReplicas,
     /// Changes the address at which nodes and clients reach a node.
     SetAddress {
@@ -116,6 +116,14 @@ pub enum Change {
     /// Kafka's throttle, which takes the place of the limit of `LimitMoveRate` until it is lifted.
     #[doc(hidden)]
     ThrottleMoves(Option<u64>),
+    /// Lets the cluster rebuild nodes that are down for this long, add missing replicas, repair racks and
+    /// relieve nearly full disks; `None` turns that off. It needs feature level 4.
+    HealAfter(Option<Duration>),
+    /// Copies the replicas of nodes that are down to the other members. The nodes stay members.
+    RebuildMembers(Vec<String>),
+    /// One step of healing, which leaves these nodes alone.
+    #[doc(hidden)]
+    Heal(Vec<NodeId>),
 }
 
 impl Change {
@@ -164,6 +172,7 @@ impl Change {
                 .filter(|it| it.is_exact)
                 .find_map(Grant::level_4_feature),
             Self::ThrottleMoves(_) => Some("separate throttles"),
+            Self::HealAfter(_) | Self::Heal(_) => Some("automatic repairs"),
             _ => self.revokes_certificate().then_some("revoked certificates"),
         }
     }
@@ -407,11 +416,14 @@ pub struct Plan {
     pub log_sizes: Vec<(String, Option<u64>)>,
     /// For the weakest of the logs concerned, or of all logs if the change moves nothing.
     pub failures_tolerated: Tolerance,
+    /// The same for whole racks, if the cluster has several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rack_failures_tolerated: Option<Tolerance>,
     /// The state of the cluster that the plan was made for.
     pub version: u64,
 }
 
-/// How many more nodes may fail without a log losing its quorum.
+/// How many more nodes or racks may fail without a log losing its quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Tolerance {

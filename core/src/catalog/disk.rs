@@ -27,7 +27,17 @@ impl Disk {
     /// Whether less than a tenth of it, or less than 128 MiB, is free.
     #[must_use]
     pub fn is_nearly_full(self) -> bool {
-        self.available < (self.size / 10).max(AVAILABLE_SIZE_LOW)
+        self.available < self.reserve()
+    }
+
+    /// Whether it is close to being nearly full. Optional moves keep this distance, so that a disk that
+    /// was filled or relieved does not need relief a moment later.
+    pub(super) fn is_short(self) -> bool {
+        self.available < self.reserve() / 2 * 3
+    }
+
+    fn reserve(self) -> u64 {
+        (self.size / 10).max(AVAILABLE_SIZE_LOW)
     }
 
     pub(super) fn has_room_for(self, bytes: u64) -> bool {

@@ -172,6 +172,10 @@ pub enum Edit {
     ThrottleMoves {
         bytes_per_second: Option<u64>,
     },
+    /// From level 4 on.
+    HealAfter {
+        millis: Option<u64>,
+    },
     /// From level 3 on.
     SetArchive {
         location: String,

@@ -13,7 +13,8 @@ use crate::topology::{ReplicaEnd, ReplicaSummary};
 pub struct Health {
     /// Nodes that do not answer.
     pub down: BTreeSet<NodeId>,
-    /// Nodes that gossip does not consider alive. They get replicas only if no other node can.
+    /// Nodes that gossip does not consider alive, and that were not asked. Placement avoids them, and the
+    /// failures tolerated count them as failed, but no plan is refused for them.
     pub suspect: BTreeSet<NodeId>,
     /// Replicas of running nodes that cannot count toward a quorum.
     pub unfit: BTreeSet<(GroupId, NodeId)>,
@@ -63,6 +64,10 @@ impl Health {
         !self.down.contains(&node) && !self.unfit.contains(&(group, node))
     }
 
+    pub(super) fn is_trusted(&self, group: GroupId, node: NodeId) -> bool {
+        self.is_live(group, node) && !self.suspect.contains(&node)
+    }
+
     /// The further failures that these voters tolerate; `None` without a live majority.
     pub(super) fn tolerance(&self, group: GroupId, voters: &[NodeId]) -> Option<usize> {
         let live = voters.iter().filter(|node| self.is_live(group, **node));
@@ -71,14 +76,16 @@ impl Health {
 }
 
 impl Catalog {
-    /// Checks that every log on a node has a live majority without it.
-    pub fn check_stop(&self, name: &str, mut health: Health) -> Result<(), Refusal> {
-        let node = self.find_node(name)?;
-        health.down.insert(node);
+    /// Checks that every log on these nodes has a live majority without them all.
+    pub fn check_stop(&self, names: &[String], mut health: Health) -> Result<(), Refusal> {
+        let nodes = names.iter().map(|name| self.find_node(name));
+        let nodes = nodes.collect::<Result<BTreeSet<NodeId>, Refusal>>()?;
+        health.down.extend(&nodes);
         let mut failing = self.topology.logs.iter().filter_map(|(group, log)| {
             let sets = [self.origin_of(*group), &log.voters, self.target_of(*group)];
-            let fails =
-                |set: &&[NodeId]| set.contains(&node) && health.tolerance(*group, set).is_none();
+            let fails = |set: &&[NodeId]| {
+                set.iter().any(|it| nodes.contains(it)) && health.tolerance(*group, set).is_none()
+            };
             Some((*group, log.shown_name(), sets.into_iter().find(fails)?))
         });
         let logs = listed(failing.clone().map(|(_, name, _)| name));
@@ -87,8 +94,12 @@ impl Catalog {
         };
         let others = voters
             .iter()
-            .filter(|it| **it != node && !health.is_live(group, **it));
+            .filter(|it| !nodes.contains(it) && !health.is_live(group, **it));
         let fix = match self.names(others) {
+            others if others.is_empty() && voters.len() >= 3 => {
+                "stop fewer nodes at a time; 'ringwood member balance' spreads logs over racks"
+                    .to_owned()
+            }
             others if others.is_empty() => {
                 "a log needs 3 replicas to survive a stop; see 'ringwood log alter --replicas'"
                     .to_owned()
@@ -97,9 +108,20 @@ impl Catalog {
         };
         Err(Refusal::new(
             Check::NoMajority,
-            format!("without {name}, there is no live majority for {logs}"),
+            format!(
+                "without {}, there is no live majority for {logs}",
+                self.names(&nodes)
+            ),
             fix,
         ))
+    }
+
+    /// The logs with a replica on one of the nodes, without kept logs.
+    pub(super) fn logs_on(&self, nodes: &[NodeId]) -> Vec<GroupId> {
+        let (nodes, logs) = (BTreeSet::from_iter(nodes), self.topology.logs.iter());
+        logs.filter(|(_, log)| !log.is_kept() && log.holders.iter().any(|it| nodes.contains(it)))
+            .map(|(group, _)| *group)
+            .collect()
     }
 
     pub(super) fn names<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {

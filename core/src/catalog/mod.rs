@@ -24,6 +24,7 @@ mod moves;
 mod names;
 mod place;
 mod plan;
+mod racks;
 mod reassign;
 mod recover;
 pub mod request;
@@ -42,17 +43,19 @@ use serde::{Deserialize, Serialize};
 
 use self::access::Policy;
 pub use self::change::{Change, Check, LogOptions, Plan, Refusal, Tolerance, is_valid_name};
-pub use self::heal::DeadNodes;
 pub use self::disk::Disk;
 pub use self::entry::{Action, Edit, Entry, Outcome};
 use self::entry::{NewLog, Roster};
 #[doc(hidden)]
 pub use self::expiry::{Expiries, Expiry};
 pub use self::follower::{Applied, FollowError, Follower};
+pub use self::heal::Healer;
 pub use self::health::Health;
 use self::moves::{Move, Running};
+pub use self::racks::Racks;
 pub use self::recover::Recovery;
 use self::request::Decisions;
+pub use self::restore::Spread;
 pub use self::settings::{SettingChanges, in_sync_warning};
 pub use self::view::{LogView, MemberState, MemberView, Operation, OperationState, Overview};
 pub use self::wait::{Obstacle, Wait};
@@ -90,6 +93,9 @@ pub struct Catalog {
     running: Option<Running>,
     history: VecDeque<Operation>,
     replace_dead_after_ms: Option<u64>,
+    /// From level 4 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    heal_after_ms: Option<u64>,
     /// The operator's limit for moves, while Kafka's throttle takes its place in the topology. From level 4 on.
     #[serde(default, skip_serializing_if = "is_default")]
     suspended_move_rate: Option<MoveRate>,
@@ -152,6 +158,7 @@ impl Catalog {
             running: None,
             history: VecDeque::new(),
             replace_dead_after_ms: None,
+            heal_after_ms: None,
             suspended_move_rate: None,
             recovered_from: 0,
             is_detached: false,
@@ -554,6 +561,7 @@ impl Catalog {
                 id,
                 takes_over,
             } => self.set_archive(location, id, takes_over),
+            Edit::HealAfter { millis } => self.heal_after_ms = millis,
             Edit::SetLevel { level } => self.raise_level(level),
             Edit::Unregister { nodes } => self.remove_members(&nodes),
             Edit::SetAddress { node, address } => {

@@ -206,9 +206,9 @@ fn change_subjects(change: &Change) -> Vec<Subject> {
         }
         // Many nodes may join at once.
         Change::Register { name, .. } => return vec![node(name)],
-        Change::AddMembers(names) | Change::RemoveMembers(names) => {
-            names.iter().map(node).collect()
-        }
+        Change::AddMembers(names)
+        | Change::RemoveMembers(names)
+        | Change::RebuildMembers(names) => names.iter().map(node).collect(),
         Change::ReplaceMember { old, new } => vec![node(old), node(new)],
         Change::SetAddress { node: name, .. } | Change::Drain(name) | Change::Undrain(name) => {
             vec![node(name)]
@@ -222,6 +222,8 @@ fn change_subjects(change: &Change) -> Vec<Subject> {
         | Change::TakeOverArchive
         | Change::Cancel(_)
         | Change::Upgrade
+        | Change::HealAfter(_)
+        | Change::Heal(_)
         | Change::ReplaceDead(_) => Vec::new(),
     };
     subjects.push(subject(&["cluster"]));

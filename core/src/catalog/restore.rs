@@ -3,11 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Catalog;
+use super::place::Placer;
 use super::recover::GROUP_GAP;
+use super::{Catalog, Health};
 use crate::id::{GroupId, ShardId, UnixSeconds};
 use crate::placement::Placement;
 use crate::topology::{CATALOG, Level, Log, RestorePoint, Topology, Voter, are_foreign};
+
+/// What decides where restored replicas go.
+#[derive(Clone, Debug, Default)]
+pub struct Spread {
+    /// By the name of the node. If it is empty, each node has the rack of its namesake in the backup.
+    pub racks: BTreeMap<String, String>,
+    /// The bytes of each log.
+    pub sizes: BTreeMap<GroupId, u64>,
+}
 
 impl Catalog {
     /// Has this catalog's logs, settings, users and revocations, on other nodes. No lease is held. The logs
@@ -17,6 +27,7 @@ impl Catalog {
         &self,
         nodes: &[Voter],
         shard_count: u16,
+        spread: &Spread,
         ends: &BTreeMap<GroupId, u64>,
         time: UnixSeconds,
         summary: String,
@@ -34,6 +45,15 @@ impl Catalog {
         // The first entry gives it an identity.
         new.instance = 1;
         new.replace_dead_after_ms = self.replace_dead_after_ms;
+        new.heal_after_ms = self.heal_after_ms;
+        let mut racks = spread.racks.clone();
+        if racks.is_empty() {
+            let old = self.racks().into_iter();
+            racks.extend(old.map(|(id, rack)| (self.topology.name_of(id).to_owned(), rack)));
+        }
+        for (id, member) in &mut new.members {
+            member.rack = racks.remove(new.topology.name_of(*id)).unwrap_or_default();
+        }
         new.suspended_move_rate = self.suspended_move_rate;
         new.policy = Arc::clone(&self.policy);
         let revoked = &mut Arc::make_mut(&mut new.policy).removed_nodes;
@@ -42,11 +62,7 @@ impl Catalog {
         new.start_epoch(CATALOG, epoch);
         new.leases = self.leases.restored();
         new.record(time, summary);
-        for (at, (group, wanted)) in self.wanted_counts().enumerate() {
-            let voters = nodes.iter().cycle().skip(at % nodes.len());
-            let voters = voters.take(wanted.min(nodes.len())).map(|it| it.id);
-            let shard = ShardId((at / nodes.len() % usize::from(shard_count)) as u16);
-            let placed = Log::new("", shard, voters.collect());
+        for (group, wanted) in self.wanted_counts() {
             for group in [Some(group), self.topology.logs[&group].kept] {
                 let Some(group) = group else { continue };
                 let old = &self.topology.logs[&group];
@@ -67,12 +83,39 @@ impl Catalog {
                     restoring: old.restoring,
                     first_epoch: old.first_epoch,
                     restores,
-                    ..placed.clone()
+                    ..Log::default()
                 };
                 new.topology.logs.insert(group, Arc::new(log));
             }
         }
+        new.place_restored(&spread.sizes);
         new
+    }
+
+    /// Gives the logs, which have no replicas yet, their founders and shards.
+    fn place_restored(&mut self, sizes: &BTreeMap<GroupId, u64>) {
+        let health = Health {
+            sizes: sizes.clone(),
+            ..Health::default()
+        };
+        let mut placer = Placer::new(self, &health, &[], &[]);
+        let wanted = BTreeMap::from_iter(self.wanted_counts());
+        let mut placed: Vec<(GroupId, ShardId, _)> = Vec::new();
+        for group in placer.sorted(wanted.keys().copied().collect()) {
+            let (shard, voters) = placer.restore(group, wanted[&group].min(placer.node_count()));
+            placed.push((group, shard, voters));
+        }
+        // Only the catalog has a majority yet, so only it can move to better racks.
+        placer.repair();
+        placed.push((CATALOG, ShardId(0), placer.voters(CATALOG)));
+        for (group, shard, mut voters) in placed {
+            voters.sort_unstable();
+            for group in [group].into_iter().chain(self.topology.logs[&group].kept) {
+                let log = Arc::make_mut(self.topology.logs.get_mut(&group).expect("it exists"));
+                (log.founders, log.holders) = (voters.clone(), voters.clone());
+                (log.voters, log.shard) = (voters.clone(), shard);
+            }
+        }
     }
 
     /// Whether the two are known to be of different clusters, which may have the same id.

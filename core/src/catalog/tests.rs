@@ -1,6 +1,8 @@
 mod assignments;
 mod epochs;
+mod healing;
 mod placement;
+mod rule;
 mod topics;
 
 use std::time::Duration;
@@ -266,12 +268,12 @@ fn unsafe_changes_are_refused() {
     assert_eq!(
         cluster
             .state()
-            .check_stop("n2", cluster.health.clone())
+            .check_stop(&names("n", [2]), cluster.health.clone())
             .unwrap_err()
             .check,
         Check::NoMajority
     );
-    cluster.health.unfit = [(GroupId(2), NodeId(3))].into();
+    cluster.health.unfit = [(CATALOG, NodeId(3))].into();
     assert_eq!(cluster.change(replace(1, 4)), Err(Check::NoMajority));
     cluster.health.unfit.clear();
     let plan = cluster.change(replace(1, 4)).unwrap();
@@ -329,13 +331,15 @@ fn dead_nodes_are_replaced_after_the_delay_unless_there_are_many() {
             })
             .collect()
     };
-    let mut nodes = DeadNodes::default();
+    let mut nodes = Healer::default();
     let mut poll = |cluster: &Cluster, seconds: u64, dead| {
-        nodes.poll(
-            Nanos::from_millis(seconds * 1000),
-            cluster.state(),
-            &states(dead),
-        )
+        nodes
+            .poll(
+                Nanos::from_millis(seconds * 1000),
+                cluster.state(),
+                &states(dead),
+            )
+            .pop()
     };
     assert_eq!([poll(&cluster, 0, 1), poll(&cluster, 50, 1)], [None, None]);
     cluster.finish(Change::ReplaceDeadAfter(Some(Duration::from_secs(5))));

@@ -30,6 +30,9 @@ pub struct Overview {
     pub shards: u16,
     /// See [`Change::ReplaceDeadAfter`](super::Change::ReplaceDeadAfter).
     pub replace_dead_after: Option<Duration>,
+    /// See [`Change::HealAfter`](super::Change::HealAfter).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heal_after: Option<Duration>,
     /// See [`Change::LimitMoveRate`](super::Change::LimitMoveRate).
     #[serde(default)]
     pub move_rate_limit: Option<u64>,
@@ -120,6 +123,9 @@ pub struct LogView {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_spare: bool,
+    /// Its nodes were chosen by hand, so balancing and healing leave it there.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_assigned: bool,
     /// The bytes of its records on one replica. Only `Client::overview_with_sizes` sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
@@ -280,6 +286,7 @@ impl Catalog {
             retention: log.retention,
             wanted_replicas: Some(wanted),
             has_spare: log.has_spare,
+            is_assigned: !log.assigned.is_empty(),
             size: None,
             max_record_size: log.record_size_max,
             compaction: log.compaction,
@@ -296,6 +303,7 @@ impl Catalog {
             problem: None,
             shards: self.topology.shard_count,
             replace_dead_after: self.replace_dead_after_ms.map(Duration::from_millis),
+            heal_after: self.heal_after_ms.map(Duration::from_millis),
             move_rate_limit: self.topology.move_rate_limit,
             archive: self.topology.archive.as_ref().map(|it| it.location.clone()),
             members,

@@ -133,7 +133,14 @@ fn a_revoked_certificate_survives_a_recovery_and_a_restore() {
     let id = CertificateId(u128::MAX - 1);
     let mut catalog = after(&[Change::Access(vec![AccessChange::RevokeCertificate(id)])]);
     catalog.recover(TIME, NodeId(1), &[]).unwrap();
-    let restored = catalog.restored(&voters(), 1, &BTreeMap::new(), TIME, String::new());
+    let restored = catalog.restored(
+        &voters(),
+        1,
+        &<_>::default(),
+        &BTreeMap::new(),
+        TIME,
+        String::new(),
+    );
     assert!(restored.policy().is_revoked(id));
 }
 

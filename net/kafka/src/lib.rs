@@ -96,6 +96,8 @@ pub use self::group::transaction::decided::{Decided, Decision, decided};
 pub use self::login::{Refusal, Tokens};
 use self::port::{Method, Port};
 pub use self::scram::set_password;
+#[doc(hidden)]
+pub use self::survey::broker_number;
 pub use self::survey::brokers;
 #[doc(hidden)]
 pub use self::wire::decode_for_fuzzing;

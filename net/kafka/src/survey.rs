@@ -231,8 +231,14 @@ pub(crate) fn split_address(address: &str) -> Option<(String, u16)> {
     (!host.is_empty() && !is_wildcard && port != 0).then(|| (host.to_owned(), port))
 }
 
+/// A node's id as a Kafka broker.
+#[must_use]
+pub fn broker_number(node: NodeId) -> i32 {
+    (node.0 % 1_000_000_000) as i32
+}
+
 pub(crate) fn broker_id(node: NodeId) -> BrokerId {
-    BrokerId((node.0 % 1_000_000_000) as i32)
+    BrokerId(broker_number(node))
 }
 
 pub(crate) fn is_up(status: &ClusterStatus, id: NodeId) -> bool {

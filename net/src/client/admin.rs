@@ -286,10 +286,17 @@ impl Client {
 
     /// Succeeds if every log on the node has a live and up-to-date majority without it.
     pub async fn safe_to_stop(&self, node: &str) -> Result<(), CatalogError> {
-        self.shared()
-            .calls
-            .call(Request::SafeToStop(node.to_owned()), CHANGE_TIME)
-            .await
+        self.safe_to_stop_all(&[node.to_owned()]).await
+    }
+
+    /// Like [`safe_to_stop`](Self::safe_to_stop), for stopping all of these nodes at once. A node of
+    /// release 0.1.3 answers only for one.
+    pub async fn safe_to_stop_all(&self, nodes: &[String]) -> Result<(), CatalogError> {
+        let request = match nodes {
+            [node] => Request::SafeToStop(node.clone()),
+            _ => Request::SafeToStopAll(nodes.to_vec()),
+        };
+        self.shared().calls.call(request, CHANGE_TIME).await
     }
 
     /// The replicas and the disk of a node, if it answers. This needs a node's rights.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use ringwood_core::catalog::Catalog;
+use ringwood_core::catalog::{Catalog, Spread};
 use ringwood_core::frame::sum::crc32c;
 use ringwood_core::id::{GroupId, UnixSeconds};
 use ringwood_core::limits::NODE_COUNT_MAX;
@@ -28,6 +28,8 @@ pub struct Source<'a> {
     pub description: &'a str,
     /// The end of each log.
     pub ends: &'a BTreeMap<GroupId, u64>,
+    /// What decides where its replicas go.
+    pub spread: &'a Spread,
     /// When it was taken.
     pub time: UnixSeconds,
 }
@@ -57,8 +59,14 @@ impl Restored {
         let mut nodes = Vec::from_iter(nodes);
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         let summary = format!("restore {}", source.description);
-        let catalog =
-            (source.catalog).restored(&nodes, shard_count, source.ends, source.time, summary);
+        let catalog = (source.catalog).restored(
+            &nodes,
+            shard_count,
+            source.spread,
+            source.ends,
+            source.time,
+            summary,
+        );
         // The id differs from the old cluster's. It also differs between nodes that were given different
         // backups or options, which then refuse each other.
         let sum = crc32c(&catalog.encode()).to_string();

@@ -1,11 +1,12 @@
 //! The duties of the node that leads the catalog. None is unsafe if two nodes do it at once.
 
 use std::io::ErrorKind;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ringwood_core::catalog::call::Local;
 use ringwood_core::catalog::request::Guard;
-use ringwood_core::catalog::{Action, DeadNodes};
+use ringwood_core::catalog::{Action, Change, Healer};
 use ringwood_core::id::Nanos;
 use ringwood_core::lease::{Command, Expiries};
 use ringwood_core::topology::{CATALOG_NAME, Level};
@@ -40,11 +41,7 @@ impl Control {
             let term = self.leading.get();
             let duties = async {
                 self.found().await;
-                tokio::join!(
-                    self.write_snapshots(),
-                    self.expire_leases(),
-                    self.replace_dead_nodes()
-                )
+                tokio::join!(self.write_snapshots(), self.expire_leases(), self.heal())
             };
             tokio::select! {
                 () = self.until(|| self.leading.get() != term) => {}
@@ -134,40 +131,53 @@ impl Control {
         }
     }
 
-    async fn replace_dead_nodes(&self) {
-        let mut dead = DeadNodes::default();
+    async fn heal(&self) {
+        let (mut healer, mut next_rebuild) = (Healer::default(), Instant::now());
         loop {
             sleep(DEAD_NODE_INTERVAL).await;
-            let Some(change) = dead.poll(clock::now(), &self.catalog(), &self.gossip_states())
-            else {
-                continue;
-            };
-            let me = self
-                .setup
-                .security
-                .dialling()
-                .map_or(Principal::Anonymous, Tls::principal);
-            let author = Author {
-                name: me.author(),
-                actor: None,
-                authorise: &|| Ok(()),
-            };
-            let stamp = self.catalog().stamp(clock::now());
-            let guard = Guard {
-                seen: stamp.seen,
-                deadline: stamp.now.after(REPLACE_TIMEOUT),
-            };
-            match self
-                .change(&author, clock::random_u64(), guard, &change, None)
-                .await
-            {
-                Ok(accepted) => self
-                    .setup
-                    .notices
-                    .report(format!("started to {}", accepted.plan.summary)),
-                // Each attempt asks all nodes, and a log without a quorum stays on its dead node.
-                Err(_) => sleep(2 * TIMEOUT).await,
+            let changes = healer.poll(clock::now(), &self.catalog(), &self.gossip_states());
+            for change in changes {
+                let is_rebuild = matches!(change, Change::ReplaceDead(_));
+                if is_rebuild && Instant::now() < next_rebuild {
+                    continue;
+                } else if self.start_by_itself(&change).await {
+                    break;
+                } else if is_rebuild {
+                    // Each attempt asks all nodes, and a log without a quorum stays on its dead node.
+                    next_rebuild = Instant::now() + 2 * TIMEOUT;
+                }
             }
         }
+    }
+
+    /// Returns whether the change was made.
+    async fn start_by_itself(&self, change: &Change) -> bool {
+        // Mostly there is nothing to do, and a refused change would still be written to the catalog.
+        if self.plan(change).await.is_err() {
+            return false;
+        }
+        let me = self
+            .setup
+            .security
+            .dialling()
+            .map_or(Principal::Anonymous, Tls::principal);
+        let author = Author {
+            name: me.author(),
+            actor: None,
+            authorise: &|| Ok(()),
+        };
+        let stamp = self.catalog().stamp(clock::now());
+        let guard = Guard {
+            seen: stamp.seen,
+            deadline: stamp.now.after(REPLACE_TIMEOUT),
+        };
+        let changing = self.change(&author, clock::random_u64(), guard, change, None);
+        let Ok(accepted) = changing.await else {
+            return false;
+        };
+        self.shared.repair_count.fetch_add(1, Ordering::Relaxed);
+        let notices = &self.setup.notices;
+        notices.report(format!("started to {}", accepted.plan.summary));
+        true
     }
 }

@@ -96,6 +96,10 @@ pub(crate) struct Shared {
     /// The latest topology that the shards were given.
     pub(crate) published: watch::Sender<Arc<Topology>>,
     pub(crate) racks: watch::Sender<BTreeMap<NodeId, String>>,
+    /// See [`Catalog::rack_risks`].
+    pub(crate) rack_risks: Mutex<Arc<Vec<(String, String)>>>,
+    /// The changes that this node has made by itself, as the catalog's leader.
+    pub(crate) repair_count: AtomicU64,
     pub(crate) leaderships: Leaderships,
     pub(crate) clocks: NodeClocks,
     /// The shards bound the calls that are unanswered.
@@ -183,6 +187,8 @@ impl ControlThread {
         let shared = Arc::new(Shared {
             published: watch::Sender::new(Arc::new(setup.addresses.apply(&catalog))),
             racks: watch::Sender::new(catalog.racks()),
+            rack_risks: Mutex::new(catalog.rack_risks().into()),
+            repair_count: AtomicU64::new(0),
             leaderships: Leaderships::default(),
             clocks: NodeClocks::new(setup.identity.node),
             listener: Mutex::default(),

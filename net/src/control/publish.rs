@@ -61,6 +61,7 @@ impl Control {
                 .await;
             let catalog = self.catalog().clone();
             self.shared.racks.send_replace(catalog.racks());
+            *crate::threading::lock(&self.shared.rack_risks) = catalog.rack_risks().into();
             let topology = Arc::new(self.setup.addresses.apply(&catalog));
             let is_first = !self.published().logs.contains_key(&CATALOG);
             let store = move |dir: &Path, shards: &Shards| {

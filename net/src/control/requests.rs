@@ -226,11 +226,8 @@ impl Control {
                 policy.check_operation(&principal, &operation)?;
                 encode(&operation)
             }
-            Request::SafeToStop(name) => {
-                // Without a catalog quorum, no replica is added or removed.
-                let _ = self.catch_up().await;
-                encode(&self.check_stop(&name).await?)
-            }
+            Request::SafeToStop(name) => encode(&self.check_stop(&[name]).await?),
+            Request::SafeToStopAll(names) => encode(&self.check_stop(&names).await?),
             Request::BalanceLeaders => {
                 self.ask_all::<()>(self.all_nodes(), Local::BalanceLeaders)
                     .await;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Disk, Expiries, Health, Operation};
@@ -19,6 +20,9 @@ use crate::security::Tls;
 
 /// Nodes that are asked at a time.
 pub(super) const PARALLEL_COUNT_MAX: usize = 128;
+
+/// A frozen node delays the plan of a creation by this much.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// For each node, the address that worked and its answer.
 type Answers<T> = BTreeMap<NodeId, io::Result<(String, T)>>;
@@ -204,6 +208,8 @@ impl Control {
                 | Change::RemoveMembers(_)
                 | Change::ReplaceMember { .. }
                 | Change::ReplaceDead(_)
+                | Change::RebuildMembers(_)
+                | Change::Heal(_)
                 | Change::BalanceReplicas
                 | Change::SetShards(_),
             ) => successes::<Option<Disk>>(self.ask_all(self.all_nodes(), Local::Disk).await)
@@ -233,11 +239,7 @@ impl Control {
 
     /// What a plan for this change needs to know.
     pub(super) async fn health(&self, change: Option<&Change>) -> Health {
-        let suspect = self
-            .gossip_states()
-            .into_iter()
-            .filter(|(_, state)| *state != MemberState::Alive);
-        let suspect = suspect.map(|(node, _)| node).collect();
+        let (_, mut suspect) = self.alive_and_suspect();
         let mut nodes = self.all_nodes();
         match change {
             Some(change) if change.revokes_certificate() => return self.certificates().await,
@@ -277,17 +279,38 @@ impl Control {
                 answers.insert(node, answer.await.map(|(address, it)| (address, it.take())));
             }
         }
+        // A node's own answer counts for more than gossip.
+        suspect.retain(|node| !answers.contains_key(node));
         Health {
-            suspect,
+            suspect: suspect.into_iter().collect(),
             disks,
             ..health_of(&answers)
         }
     }
 
+    /// For a plan that has asked few nodes or none: suspects those that fail to answer at once, so
+    /// that the failures tolerated are true before gossip has noticed.
+    pub(super) async fn probe(&self, health: &mut Health) {
+        let (alive, _) = self.alive_and_suspect();
+        let asking =
+            self.ask_each::<Vec<ReplicaSummary>, _>(alive, Local::Replicas, |node, answer| {
+                match answer {
+                    Ok((_, replicas)) => {
+                        let unfit = replicas.iter().filter(|it| !it.is_healthy);
+                        health.unfit.extend(unfit.map(|it| (it.group, node)));
+                    }
+                    Err(_) => health.suspect.extend([node]),
+                }
+            });
+        let _ = timeout(PROBE_TIMEOUT, asking).await;
+    }
+
     /// A replica counts once it has reached what was committed when the check began.
-    pub(super) async fn check_stop(&self, name: &str) -> Result<(), CallError> {
+    pub(super) async fn check_stop(&self, names: &[String]) -> Result<(), CallError> {
+        // Without a catalog quorum, no replica is added or removed.
+        let _ = self.catch_up().await;
         let mut answers = self.replicas(self.all_nodes()).await;
-        self.catalog().check_stop(name, health_of(&answers))?;
+        self.catalog().check_stop(names, health_of(&answers))?;
         let mut commits: BTreeMap<GroupId, Index> = BTreeMap::new();
         for replica in answers
             .values()
@@ -316,7 +339,7 @@ impl Control {
                     .unfit
                     .extend(log.voters.iter().filter(lacks).map(|node| (*group, *node)));
             }
-            let verdict = self.catalog().check_stop(name, health);
+            let verdict = self.catalog().check_stop(names, health);
             if verdict.is_ok() || started.elapsed() > TIMEOUT {
                 return Ok(verdict?);
             }

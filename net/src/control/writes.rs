@@ -154,6 +154,16 @@ impl Control {
 
     pub(super) async fn plan(&self, change: &Change) -> Result<Plan, Refusal> {
         let mut health = self.health(Some(change)).await;
+        let asks_no_node = matches!(
+            change,
+            Change::CreateLogs(..)
+                | Change::CreateTopic(..)
+                | Change::CreateAssigned(..)
+                | Change::DeleteLogs(_)
+        );
+        if asks_no_node || change.is_about_access() {
+            self.probe(&mut health).await;
+        }
         if *change == Change::Upgrade && self.catalog().topology().level < Level::LATEST {
             health
                 .down

@@ -149,6 +149,20 @@ impl Observer {
         self.control.last_backup.load(Ordering::Relaxed)
     }
 
+    /// The logs that the loss of one rack would stop, each with that rack.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rack_risks(&self) -> Arc<Vec<(String, String)>> {
+        Arc::clone(&lock(&self.control.rack_risks))
+    }
+
+    /// The rebuilds and repairs that this node has started by itself.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn repair_count(&self) -> u64 {
+        self.control.repair_count.load(Ordering::Relaxed)
+    }
+
     #[doc(hidden)]
     #[must_use]
     pub fn compaction(&self) -> Compaction {

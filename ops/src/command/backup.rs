@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use ringwood_core::catalog::Spread;
 use ringwood_core::catalog::access::{Need, Principal};
 use ringwood_core::id::{GroupId, UnixSeconds};
 use ringwood_core::topology::KAFKA_GROUPS_LOG;
@@ -124,6 +125,9 @@ struct RestoreArgs {
     #[arg(long, required = true, value_name = "NAME=HOST:PORT,..")]
     #[arg(value_delimiter = ',', value_parser = parse_voter)]
     voters: Vec<VoterAddress>,
+    /// The nodes' racks, over which replicas are spread [default: as in the backup, by name]
+    #[arg(long, value_name = "NAME=RACK,..", value_delimiter = ',', value_parser = parse_rack)]
+    racks: Vec<(String, String)>,
     /// Threads per node [default: as in the backup]
     #[arg(long, value_name = "N", value_parser = parse_shards)]
     shards: Option<u16>,
@@ -283,7 +287,17 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
     let ends = manifest.logs.iter().map(|(group, it)| (*group, it.end));
     let is_main = |(group, _): &(GroupId, u64)| !backup.catalog.topology().logs[group].is_kept();
     let ends = BTreeMap::from_iter(ends.filter(is_main));
+    let is_known = |name: &String| layout.voters.iter().any(|it| it.name == *name);
+    if let Some((name, _)) = args.racks.iter().find(|it| !is_known(&it.0)) {
+        let cause = format!("--racks names {name}, which is not one of --voters");
+        return Err(Failure::new(Exit::Usage, cause).fix("use the names in --voters"));
+    }
+    let spread = Spread {
+        racks: args.racks.into_iter().collect(),
+        sizes: (manifest.logs.iter().map(|(group, it)| (*group, it.size()))).collect(),
+    };
     let source = Source {
+        spread: &spread,
         ends: &ends,
         catalog: &backup.catalog,
         description: &format!(
@@ -347,6 +361,11 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
         ));
     }
     Ok(exit)
+}
+
+fn parse_rack(text: &str) -> Result<(String, String), String> {
+    let (node, rack) = text.split_once('=').ok_or("expected NAME=RACK")?;
+    Ok((parse_name(node)?, parse_name(rack)?))
 }
 
 /// A node with the name of a removed one makes all certificates of that name valid again. That is only

@@ -30,6 +30,7 @@ mod model;
 mod offline;
 mod overload;
 mod polled;
+mod racks;
 mod raw_clients;
 mod rebuild;
 mod recovery;

@@ -103,6 +103,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
         | Request::ArchivedParts
         | Request::Plan(None)
         | Request::SafeToStop(_)
+        | Request::SafeToStopAll(_)
         | Request::Overview
         | Request::Operation(_)
         | Request::Leases
@@ -162,6 +163,8 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         | Change::Undrain(_)
         | Change::SetShards(_)
         | Change::ReplaceDeadAfter(_)
+        | Change::HealAfter(_)
+        | Change::RebuildMembers(_)
         | Change::LimitMoveRate(_)
         | Change::ThrottleMoves(_)
         | Change::SetArchive(..)
@@ -174,7 +177,7 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         | Change::SetPassword { .. }
         | Change::Access(_)
         | Change::DeleteUser(_) => vec![Need::Admin],
-        Change::ReplaceDead(_) => vec![Need::Node],
+        Change::ReplaceDead(_) | Change::Heal(_) => vec![Need::Node],
     }
 }
 

@@ -383,6 +383,9 @@ fn every_catalog_request_has_a_rule_for_every_role() {
             ADMINS,
         ),
         (json!({"replace_dead": [1]}), "node"),
+        (json!({"heal": [1]}), "node"),
+        (json!({"heal_after": null}), ADMINS),
+        (json!({"rebuild_members": ["n"]}), ADMINS),
     ];
     let locals = [
         (json!("replicas"), "node"),
@@ -419,6 +422,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!({"plan": null}), KNOWN),
         (json!({"operation": 1}), KNOWN),
         (json!({"safe_to_stop": "n"}), KNOWN),
+        (json!({"safe_to_stop_all": ["n"]}), KNOWN),
         (json!("balance_leaders"), ADMINS),
         (json!("leases"), KNOWN),
         (json!({"leases_with_prefix": "app"}), KNOWN),

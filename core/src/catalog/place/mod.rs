@@ -1,38 +1,74 @@
-//! Chooses nodes and shards for replicas.
+//! The placement rule. Every plan that chooses nodes for replicas uses it.
 //!
-//! In order of priority, a replica goes to a node that has room for it, is healthy, is not nearly
-//! full, is in a rack that the log does not use yet, and has the fewest replicas. Ties are broken by
-//! id, so logs tend to share the same sets of nodes. That keeps links few, and makes it unlikely that
-//! two failures hit one log.
+//! In order of priority:
+//!
+//! 1. No rack has so many of a log's replicas that its loss stops the log.
+//! 2. No disk gets too full, counting the moves under way.
+//! 3. Each topic's partitions are spread over the nodes.
+//! 4. The nodes' bytes are in proportion to their capacity.
+//! 5. The nodes have equally many replicas.
+//! 6. Few bytes are copied.
+//!
+//! A node that is down or has no room cannot take a copy. A drained or suspect node gets a replica only
+//! for the sake of the first two points, or if there is no other. Ties are broken by id, so logs tend
+//! to share the same sets of nodes. That keeps links few, and makes it unlikely that two failures hit
+//! one log.
 
+mod balance;
+mod nodes;
+
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::{Catalog, Disk, Health};
-use crate::id::{GroupId, NodeId, ShardId};
-use crate::topology::{CATALOG, SPARED_FACTOR};
+use smallvec::SmallVec;
 
-#[derive(Debug)]
-struct Candidate<'a> {
-    /// 0 if it is healthy and not drained; higher is worse.
-    penalty: u8,
-    rack: &'a str,
-    load: usize,
-    shard_loads: Vec<usize>,
-    is_down: bool,
-    disk: Option<Disk>,
-    /// The bytes that the draft copies to it. Replicas that leave it free their space only later.
-    incoming: u64,
+use self::nodes::{Node, Nodes, Want};
+use super::{Catalog, Health};
+use crate::id::{GroupId, NodeId, ShardId};
+use crate::topology::{CATALOG, SPARED_FACTOR, topic_of};
+
+/// A log below this size, or below a sixteenth of the mean, matters only for the counts.
+const WEIGHT_MIN: u64 = 256 << 10;
+/// Keeps the sums of reported sizes from overflowing.
+const SIZE_MAX: u64 = 1 << 46;
+
+/// Positions in [`Nodes`].
+type Set = SmallVec<[usize; 8]>;
+
+/// A log together with its kept log.
+#[derive(Clone, Debug, Default)]
+struct Draft {
+    group: GroupId,
+    /// A position in [`Placer::topics`].
+    topic: Option<usize>,
+    shard: ShardId,
+    size: u64,
+    /// Its size, or 0 if it is small.
+    weight: u64,
+    /// The nodes that have it now.
+    origin: Set,
+    voters: Set,
 }
 
-impl Candidate<'_> {
-    fn has_room_for(&self, bytes: u64) -> bool {
-        self.disk
-            .is_none_or(|disk| disk.has_room_for(self.incoming + bytes))
+impl Draft {
+    fn without(&self, node: usize) -> Set {
+        let others = self.voters.iter().copied();
+        others.filter(|it| *it != node).collect()
     }
 
-    fn is_nearly_full_with(&self, bytes: u64) -> bool {
-        self.disk
-            .is_some_and(|disk| disk.after(self.incoming + bytes).is_nearly_full())
+    /// A replica beside `others`, as one of `count`.
+    fn want<'a>(&'a self, others: &'a [usize], count: usize) -> Want<'a> {
+        Want {
+            log: self,
+            others,
+            count,
+            skipped: &[],
+        }
+    }
+
+    /// The bytes that a replica on this node would add to the draft.
+    fn copy_size(&self, node: usize) -> u64 {
+        self.size * u64::from(!self.origin.contains(&node) && !self.voters.contains(&node))
     }
 }
 
@@ -41,8 +77,14 @@ impl Candidate<'_> {
 pub(super) struct Placer<'a> {
     catalog: &'a Catalog,
     health: &'a Health,
-    candidates: BTreeMap<NodeId, Candidate<'a>>,
-    pub(super) voters: BTreeMap<GroupId, Vec<NodeId>>,
+    nodes: Nodes,
+    /// By group.
+    logs: Vec<Draft>,
+    topic_names: BTreeMap<&'a str, usize>,
+    /// Each topic's positions in `logs`.
+    topics: Vec<Vec<usize>>,
+    /// The topic whose partitions `nodes` counts.
+    focus: Option<usize>,
 }
 
 impl<'a> Placer<'a> {
@@ -54,101 +96,162 @@ impl<'a> Placer<'a> {
         adding: &[NodeId],
         excluded: &[NodeId],
     ) -> Self {
-        let mut candidates = BTreeMap::new();
-        for (id, member) in &catalog.members {
-            if (catalog.takes_replicas(*id) || adding.contains(id)) && !excluded.contains(id) {
-                let faults = [
-                    member.is_drained,
-                    health.suspect.contains(id),
-                    health.down.contains(id),
-                ];
-                let penalty = faults
-                    .iter()
-                    .rposition(|it| *it)
-                    .map_or(0, |worst| worst as u8 + 1);
-                let shard_loads = vec![0; catalog.topology.shard_count.into()];
-                candidates.insert(
-                    *id,
-                    Candidate {
-                        penalty,
-                        rack: &member.rack,
-                        load: 0,
-                        shard_loads,
-                        is_down: health.down.contains(id),
-                        disk: health.disks.get(id).copied(),
-                        incoming: 0,
-                    },
-                );
-            }
-        }
+        let is_candidate =
+            |id| (catalog.takes_replicas(id) || adding.contains(&id)) && !excluded.contains(&id);
         let mut placer = Self {
             catalog,
             health,
-            candidates,
-            voters: BTreeMap::new(),
+            nodes: Nodes::new(catalog, health, is_candidate),
+            logs: Vec::new(),
+            topic_names: BTreeMap::new(),
+            topics: Vec::new(),
+            focus: None,
         };
-        for group in catalog.topology.logs.keys() {
-            placer.set(*group, catalog.target_of(*group).to_vec());
+        let mut planned = BTreeMap::new();
+        if let Some(running) = &catalog.running {
+            let active = running.active.iter();
+            let active = active.filter(|(group, _)| catalog.moves.contains_key(group));
+            planned.extend(active.map(|(it, bytes)| (*it, (catalog.target_of(*it), *bytes))));
+            planned.extend(running.pending.iter().map(|it| (it.0, (&it.1[..], it.2))));
         }
-        for (group, to, _) in catalog.running.iter().flat_map(|running| &running.pending) {
-            if catalog.topology.logs.contains_key(group) {
-                placer.set(*group, to.clone());
+        // A plan that asks no node knows the sizes of the moves under way from their operation.
+        let size_of = |group: GroupId| {
+            let known = planned.get(&group).map(|(to, bytes)| {
+                let origin = catalog.origin_of(group);
+                bytes / to.iter().filter(|it| !origin.contains(it)).count().max(1) as u64
+            });
+            let size = health.sizes.get(&group).copied().or(known);
+            size.unwrap_or(0).min(SIZE_MAX)
+        };
+        let logs = &catalog.topology.logs;
+        for (&group, log) in logs.iter().filter(|(_, log)| !log.is_kept()) {
+            let voters = planned.get(&group).map(|it| it.0);
+            let kept = log.kept.filter(|it| logs.contains_key(it));
+            let draft = Draft {
+                group,
+                shard: log.shard,
+                size: size_of(group) + kept.map_or(0, size_of),
+                origin: placer.nodes.find(catalog.origin_of(group)),
+                voters: (placer.nodes).find(voters.unwrap_or(catalog.target_of(group))),
+                ..Draft::default()
+            };
+            placer.push(&log.name, draft);
+        }
+        let mean = placer.logs.iter().map(|it| it.size).sum::<u64>() / logs.len().max(1) as u64;
+        for log in &mut placer.logs {
+            if log.group != CATALOG && log.size >= WEIGHT_MIN.max(mean / 16) {
+                log.weight = log.size;
+            }
+            for node in &log.origin {
+                placer.nodes.all[*node].hold(log);
+            }
+            for node in &log.voters {
+                placer.nodes.all[*node].count(*node, log, 1);
             }
         }
+        placer.nodes.rank();
         placer
     }
 
+    fn push(&mut self, name: &'a str, mut log: Draft) -> usize {
+        if let Some(name) = topic_of(name) {
+            let topic = *self.topic_names.entry(name).or_insert(self.topics.len());
+            self.topics.resize(self.topic_names.len(), Vec::new());
+            self.topics[topic].push(self.logs.len());
+            log.topic = Some(topic);
+        }
+        self.logs.push(log);
+        self.logs.len() - 1
+    }
+
+    fn position(&self, group: GroupId) -> usize {
+        let found = self.logs.binary_search_by_key(&group, |it| it.group);
+        found.expect("it is no kept log")
+    }
+
     pub(super) fn node_count(&self) -> usize {
-        self.candidates.len()
+        self.nodes.candidate_count
     }
 
-    /// A kept log follows its main log, and cannot be set by itself.
-    pub(super) fn set(&mut self, group: GroupId, voters: Vec<NodeId>) {
+    /// The bytes that the draft and the moves under way copy to a node.
+    pub(super) fn incoming(&self, node: NodeId) -> u64 {
+        let found = self.nodes.find(&[node]);
+        found.first().map_or(0, |it| self.nodes.all[*it].incoming)
+    }
+
+    pub(super) fn voters(&self, group: GroupId) -> Vec<NodeId> {
+        self.nodes.ids(&self.logs[self.position(group)].voters)
+    }
+
+    /// The voters of all logs. A kept log follows its main log, unless one of them cannot move.
+    pub(super) fn targets(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
+        let (logs, mut targets) = (&self.catalog.topology.logs, BTreeMap::new());
+        for log in &self.logs {
+            let voters = self.nodes.ids(&log.voters);
+            if let Some(kept) = logs[&log.group].kept.filter(|it| logs.contains_key(it))
+                && (voters != self.catalog.target_of(log.group) || self.can_move(log.group))
+            {
+                targets.insert(kept, voters.clone());
+            }
+            targets.insert(log.group, voters);
+        }
+        targets
+    }
+
+    /// Whether the log and its kept log have the live majority that a move needs.
+    pub(super) fn can_move(&self, group: GroupId) -> bool {
         let logs = &self.catalog.topology.logs;
-        if let Some(kept) = logs[&group].kept.filter(|it| logs.contains_key(it)) {
-            self.draft(kept, voters.clone());
-        }
-        if !self.is_kept(group) {
-            self.draft(group, voters);
-        }
+        [group].into_iter().chain(logs[&group].kept).all(|group| {
+            logs.get(&group).is_none_or(|log| {
+                let origin = self.catalog.origin_of(group);
+                !log.is_forced && self.health.tolerance(group, origin).is_some()
+            })
+        })
     }
 
-    fn is_kept(&self, group: GroupId) -> bool {
-        self.catalog.topology.logs[&group].is_kept()
+    /// The order in which to place these logs: topic by topic, and the largest first.
+    pub(super) fn sorted(&self, mut groups: Vec<GroupId>) -> Vec<GroupId> {
+        groups.sort_by_cached_key(|group| {
+            let log = &self.logs[self.position(*group)];
+            (log.topic, Reverse(log.weight))
+        });
+        groups
     }
 
-    fn draft(&mut self, group: GroupId, mut voters: Vec<NodeId>) {
-        voters.sort_unstable();
-        let before = self
-            .voters
-            .insert(group, voters.clone())
-            .unwrap_or_default();
-        let (origin, size) = (self.catalog.origin_of(group), self.health.size_of(group));
-        for (nodes, is_added) in [(&before, false), (&voters, true)] {
-            for node in nodes.iter().filter(|node| !origin.contains(node)) {
-                self.candidates
-                    .entry(*node)
-                    .and_modify(|it| match is_added {
-                        true => it.incoming += size,
-                        false => it.incoming -= size,
-                    });
+    pub(super) fn set(&mut self, group: GroupId, voters: &[NodeId]) {
+        self.draft(self.position(group), self.nodes.find(voters));
+    }
+
+    fn draft(&mut self, at: usize, voters: Set) {
+        let before = std::mem::replace(&mut self.logs[at].voters, voters);
+        let log = &self.logs[at];
+        let is_focused = log.topic.is_some() && log.topic == self.focus;
+        for (these, others, change) in [(&before, &log.voters, -1), (&log.voters, &before, 1)] {
+            for node in these.iter().filter(|it| !others.contains(it)) {
+                self.nodes.update(*node, |it| {
+                    it.count(*node, log, change);
+                    it.partitions += change * i64::from(is_focused);
+                });
             }
         }
-        if group != CATALOG && !self.is_kept(group) {
-            let shard = self.catalog.topology.logs[&group].shard;
-            self.count(&before, shard, -1);
-            self.count(&voters, shard, 1);
-        }
     }
 
-    fn count(&mut self, nodes: &[NodeId], shard: ShardId, change: isize) {
-        for node in nodes {
-            if let Some(it) = self.candidates.get_mut(node) {
-                for load in [&mut it.load, &mut it.shard_loads[usize::from(shard.0)]] {
-                    *load = load.saturating_add_signed(change);
-                }
+    /// Makes the nodes count the partitions of this topic.
+    fn focus_on(&mut self, topic: Option<usize>) {
+        if topic == self.focus {
+            return;
+        }
+        let mut changes: BTreeMap<usize, i64> = BTreeMap::new();
+        for (topic, change) in [(self.focus, -1), (topic, 1)] {
+            let logs = topic.iter().flat_map(|it| &self.topics[*it]);
+            for node in logs.flat_map(|at| &self.logs[*at].voters) {
+                *changes.entry(*node).or_default() += change;
             }
         }
+        for (node, change) in changes.into_iter().filter(|it| it.1 != 0) {
+            self.nodes.update(node, |it| it.partitions += change);
+        }
+        self.focus = topic;
     }
 
     /// The number of replicas for an assignment of this many nodes.
@@ -156,189 +259,126 @@ impl<'a> Placer<'a> {
         factor + usize::from(factor == SPARED_FACTOR && self.node_count() > factor)
     }
 
-    /// The voters for an assignment. A working replica is the best spare, because it needs no copy.
-    pub(super) fn with_spare(&self, group: GroupId, assigned: &[NodeId]) -> Vec<NodeId> {
-        let mut voters = assigned.to_vec();
-        if self.replica_count(voters.len()) > voters.len() {
+    /// The voters for an assignment. A working replica is the best spare, because it needs no copy,
+    /// unless another is in a better rack.
+    pub(super) fn with_spare(&mut self, group: GroupId, assigned: &[NodeId]) -> Vec<NodeId> {
+        let (mut voters, count) = (self.nodes.find(assigned), assigned.len());
+        if self.replica_count(count) > count {
             let log = &self.catalog.topology.logs[&group];
             let present = self.catalog.origin_of(group).iter().copied();
             let spare = present
-                .filter(|it| !voters.contains(it) && self.health.is_live(group, *it))
+                .filter(|it| !assigned.contains(it) && self.health.is_live(group, *it))
                 .min_by_key(|it| log.assigned.contains(it));
-            voters.extend(spare.or_else(|| self.best(&voters, self.copy_size(group))));
+            voters.extend(self.choose(self.position(group), &voters, count + 1, spare));
         }
-        voters
+        self.nodes.ids(&voters)
     }
 
-    /// Places a new log on `voters`, and on further nodes up to `count`. There must be that many.
+    /// Places a new log on `assigned`, and on further nodes up to `count`. There must be that many.
     pub(super) fn create(
         &mut self,
-        mut voters: Vec<NodeId>,
+        name: &'a str,
+        assigned: &[NodeId],
         count: usize,
     ) -> (ShardId, Vec<NodeId>) {
-        while voters.len() < count {
-            voters.push(self.best(&voters, |_| 0).expect("there are enough nodes"));
-        }
-        let load = |shard: &u16| -> usize {
-            voters
-                .iter()
-                .map(|node| self.candidates[node].shard_loads[usize::from(*shard)])
-                .sum()
+        let log = Draft {
+            group: self.catalog.topology.next_group,
+            ..Draft::default()
         };
-        let shard = ShardId(
-            (0..self.catalog.topology.shard_count)
-                .min_by_key(load)
-                .unwrap_or(0),
-        );
-        self.count(&voters, shard, 1);
-        (shard, voters)
+        let at = self.push(name, log);
+        self.fill(at, self.nodes.find(assigned), count)
+    }
+
+    /// Places a log that has no replicas yet.
+    pub(super) fn restore(&mut self, group: GroupId, count: usize) -> (ShardId, Vec<NodeId>) {
+        self.fill(self.position(group), Set::new(), count)
+    }
+
+    fn fill(&mut self, at: usize, mut voters: Set, count: usize) -> (ShardId, Vec<NodeId>) {
+        while voters.len() < count {
+            let next = self.choose(at, &voters, count, None);
+            voters.push(next.expect("there are enough nodes"));
+        }
+        let nodes = || voters.iter().map(|it| &self.nodes.all[*it]);
+        let load = |shard: &u16| -> i64 {
+            let loads = nodes().map(|it| it.shard_loads[usize::from(*shard)]);
+            loads.sum()
+        };
+        let shards = 0..self.catalog.topology.shard_count;
+        let shard = ShardId(shards.min_by_key(load).unwrap_or(0));
+        // An assignment keeps its order.
+        let ids = nodes().map(|it| it.id).collect();
+        self.logs[at].shard = shard;
+        self.draft(at, voters);
+        (shard, ids)
+    }
+
+    /// The node for one more of `count` replicas. `preferred` yields only to a better rack.
+    fn choose(
+        &mut self,
+        at: usize,
+        others: &[usize],
+        count: usize,
+        preferred: Option<NodeId>,
+    ) -> Option<usize> {
+        self.focus_on(self.logs[at].topic);
+        let want = self.logs[at].want(others, count);
+        let best = self.nodes.best(want);
+        let preferred = self.nodes.find(preferred.as_slice()).pop();
+        let Some(preferred) = preferred.filter(|it| !others.contains(it)) else {
+            return best;
+        };
+        let is_better = |node: &usize| {
+            self.nodes.crowding(*node, want) < self.nodes.crowding(preferred, want)
+                && self.nodes.can_take(*node, want.log)
+        };
+        best.filter(is_better).or(Some(preferred))
     }
 
     /// The log's voters without the excluded nodes, grown or shrunk to `count`. The list is short if
     /// too few nodes are up.
     pub(super) fn resized(
-        &self,
+        &mut self,
         group: GroupId,
         count: usize,
         preferred: Option<NodeId>,
     ) -> Vec<NodeId> {
-        let mut voters = self.voters[&group].clone();
-        voters.retain(|node| self.candidates.contains_key(node));
+        let at = self.position(group);
+        self.focus_on(self.logs[at].topic);
+        let mut voters = self.logs[at].voters.clone();
+        voters.retain(|node| self.nodes.all[*node].is_candidate);
         while voters.len() > count {
             let worst = voters.iter().copied().max_by_key(|node| {
-                let it = &self.candidates[node];
+                let (log, it): (_, &Node) = (&self.logs[at], &self.nodes.all[*node]);
                 (
-                    !self.health.is_live(group, *node),
-                    it.penalty,
-                    self.sharing(it.rack, &voters),
-                    (group == CATALOG).then(|| self.catalog.members[node].since),
-                    it.load,
+                    !self.health.is_live(group, it.id),
+                    self.nodes.crowding(*node, log.want(&voters, count)),
+                    (group == CATALOG).then(|| (it.penalty, self.catalog.members[&it.id].since)),
+                    it.rank(*node, log.weight > 0, 0),
                 )
             });
             voters.retain(|node| Some(*node) != worst);
         }
         while voters.len() < count {
-            let next = preferred
-                .filter(|node| !voters.contains(node))
-                .or_else(|| self.best(&voters, self.copy_size(group)));
-            let Some(next) = next.filter(|node| !self.health.down.contains(node)) else {
+            let next = self.choose(at, &voters, count, preferred);
+            let Some(next) = next.filter(|node| !self.nodes.all[*node].is_down) else {
                 break;
             };
             voters.push(next);
         }
-        voters
+        self.nodes.ids(&voters)
     }
 
     /// As [`resized`](Self::resized), without the nodes that have no room for the log.
     pub(super) fn resized_within_room(
-        &self,
+        &mut self,
         group: GroupId,
         count: usize,
         preferred: Option<NodeId>,
     ) -> Vec<NodeId> {
-        let mut voters = self.resized(group, count, preferred);
-        voters.retain(|node| self.has_room(group, *node));
-        voters
-    }
-
-    fn has_room(&self, group: GroupId, node: NodeId) -> bool {
-        let has_room = |it: &Candidate<'_>| it.has_room_for(self.copy_size(group)(node));
-        self.voters[&group].contains(&node) || self.candidates.get(&node).is_some_and(has_room)
-    }
-
-    /// The bytes that a replica of the log on a node would add to the draft.
-    fn copy_size(&self, group: GroupId) -> impl Fn(NodeId) -> u64 {
-        let (origin, drafted) = (self.catalog.origin_of(group), &self.voters[&group]);
-        let size = self.health.size_of(group);
-        move |node| size * u64::from(!origin.contains(&node) && !drafted.contains(&node))
-    }
-
-    /// Moves replicas until no single move spreads a log over more racks, or evens out two nodes.
-    /// Logs with a failed replica or an assignment stay, and so does a log's only copy.
-    pub(super) fn balance(&mut self) {
-        let is_intact = |(group, voters): &(&GroupId, &Vec<NodeId>)| {
-            voters.len() > 1 && voters.iter().all(|it| self.health.is_live(**group, *it))
-        };
-        let groups: Vec<GroupId> = self
-            .voters
-            .iter()
-            .filter(is_intact)
-            .map(|(group, _)| *group)
-            .filter(|group| !self.is_kept(*group))
-            .filter(|group| self.catalog.topology.logs[group].assigned.is_empty())
-            .collect();
-        // Large differences come first, so that few replicas move.
-        let mut gap = self
-            .candidates
-            .values()
-            .map(|it| it.load)
-            .max()
-            .unwrap_or(0)
-            .max(2);
-        loop {
-            let moved = groups
-                .iter()
-                .filter(|group| self.improve(**group, gap))
-                .count();
-            if moved == 0 && gap == 2 {
-                return;
-            }
-            gap = (gap / 2).max(2);
-        }
-    }
-
-    fn improve(&mut self, group: GroupId, gap: usize) -> bool {
-        let voters = &self.voters[&group];
-        let swaps = voters.iter().filter_map(|old| {
-            let mut others = voters.clone();
-            others.retain(|node| node != old);
-            let new = self.best(&others, self.copy_size(group))?;
-            let (from, to) = (self.candidates.get(old)?, &self.candidates[&new]);
-            let spread = self
-                .sharing(from.rack, &others)
-                .checked_sub(self.sharing(to.rack, &others))?;
-            let evens = group != CATALOG && from.load >= to.load + gap;
-            let fills =
-                to.is_nearly_full_with(self.copy_size(group)(new)) && !from.is_nearly_full_with(0);
-            let is_suitable = to.penalty == 0 && self.has_room(group, new) && !fills;
-            others.push(new);
-            (is_suitable && (spread > 0 || evens)).then_some((spread, from.load, others))
-        });
-        swaps
-            .max()
-            .map(|(.., voters)| self.set(group, voters))
-            .is_some()
-    }
-
-    fn best(&self, voters: &[NodeId], size_on: impl Fn(NodeId) -> u64) -> Option<NodeId> {
-        let racks: Vec<&str> = voters
-            .iter()
-            .map(|node| self.catalog.rack_of(*node))
-            .filter(|it| !it.is_empty())
-            .collect();
-        let free = self
-            .candidates
-            .iter()
-            .filter(|(id, _)| !voters.contains(id));
-        let key = |it: &Candidate<'_>, size: u64| {
-            (
-                it.is_down,
-                !it.has_room_for(size),
-                it.penalty,
-                it.is_nearly_full_with(size),
-                racks.iter().filter(|rack| **rack == it.rack).count(),
-                it.load,
-            )
-        };
-        free.min_by_key(|(id, it)| key(it, size_on(**id)))
-            .map(|(id, _)| *id)
-    }
-
-    /// How many of the nodes are in a rack. Nodes without a rack share none.
-    fn sharing(&self, rack: &str, nodes: &[NodeId]) -> usize {
-        nodes
-            .iter()
-            .filter(|node| !rack.is_empty() && self.catalog.rack_of(**node) == rack)
-            .count()
+        let voters = self.resized(group, count, preferred);
+        let (log, mut voters) = (&self.logs[self.position(group)], self.nodes.find(&voters));
+        voters.retain(|node| log.voters.contains(node) || self.nodes.can_take(*node, log));
+        self.nodes.ids(&voters)
     }
 }

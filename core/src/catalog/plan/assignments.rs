@@ -90,18 +90,19 @@ impl Planner<'_> {
                     ));
                 }
             };
-            placer.set(group, voters);
+            placer.set(group, &voters);
             logs.push((group, roster.positions(nodes)));
             affected.extend(log.kept.into_iter().chain([group]));
         }
         self.plan.summary = format!("reassign {}", listed(assignments.keys()));
-        placer.voters.retain(|group, _| affected.contains(group));
-        let mut moves = self.moves(&placer, Vec::new(), Vec::new())?;
+        let mut targets = placer.targets();
+        targets.retain(|group, _| affected.contains(group));
+        let mut moves = self.moves(&placer, targets.clone(), Vec::new(), Vec::new())?;
         // The others have their voters now, but an earlier reassignment may be about to move them.
         for (group, ..) in &moves.targets {
-            placer.voters.remove(group);
+            targets.remove(group);
         }
-        let others = placer.voters.iter();
+        let others = targets.iter();
         (moves.targets).extend(others.map(|(group, to)| (*group, roster.positions(to), 0)));
         Ok(Edit::Reassign { moves, logs })
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Planner, unchanged};
+use super::Planner;
 use crate::catalog::archive::StorageChange;
 use crate::catalog::change::{counted, listed};
 use crate::catalog::count::REPLICA_COUNT_DEFAULT;
@@ -55,14 +55,12 @@ impl Planner<'_> {
         let count = replicas.unwrap_or(REPLICA_COUNT_DEFAULT.min(placer.node_count()));
         self.check_replica_count(count, &placer)?;
         let nodes = self.roster();
-        let (mut logs, mut used, mut tolerance) = (Vec::new(), BTreeSet::new(), (count - 1) / 2);
+        let (mut logs, mut used, mut placed) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let group = self.catalog.topology.next_group;
         for (at, name) in names.iter().enumerate() {
-            let assigned = assignments.map_or(Vec::new(), |all| all[at].clone());
-            let (shard, voters) = placer.create(assigned, count);
-            let Some(tolerated) = self
-                .health
-                .tolerance(self.catalog.topology.next_group, &voters)
-            else {
+            let assigned = assignments.map_or(&[][..], |all| &all[at]);
+            let (shard, voters) = placer.create(name, assigned, count);
+            if self.health.tolerance(group, &voters).is_none() {
                 let down = self.catalog.names(&self.health.down);
                 let reason =
                     format!("log {name} would have no live majority, because {down} is down");
@@ -71,13 +69,15 @@ impl Planner<'_> {
                     reason,
                     "start the nodes, or use fewer --replicas",
                 ));
-            };
-            tolerance = tolerance.min(tolerated);
+            }
             logs.push(NewLog(name.clone(), shard, nodes.positions(&voters)));
-            used.extend(voters);
+            used.extend(voters.iter().copied());
+            placed.push(voters);
         }
         self.plan.summary = format!("create {}", listed(names));
-        self.plan.failures_tolerated = unchanged(tolerance);
+        let placed = names.iter().zip(&placed);
+        let placed = Vec::from_iter(placed.map(|(name, to)| (group, &**name, &to[..], &to[..])));
+        self.state_risks(&placed, &[]);
         self.step(format!(
             "place {} of {} on {}",
             counted(names.len(), "log"),
@@ -85,7 +85,7 @@ impl Planner<'_> {
             self.catalog.names(&used)
         ));
         for node in used {
-            self.warn_if_nearly_full(node, 0);
+            self.warn_if_nearly_full(node, placer.incoming(node));
         }
         let wanted = replicas.unwrap_or(REPLICA_COUNT_DEFAULT);
         if count < wanted {
@@ -339,14 +339,14 @@ impl Planner<'_> {
         let mut placer = Placer::new(self.catalog, self.health, &[], &[]);
         self.check_replica_count(count, &placer)?;
         let mut wanted = Vec::new();
-        for group in groups {
+        for group in placer.sorted(Vec::from_iter(groups)) {
             self.resize(&mut placer, group, count, None)?;
             wanted.extend(self.storable(count).map(|count| (group, count)));
         }
         self.plan.summary = format!("give {} {}", listed(names), counted(count, "replica"));
         Ok(Edit::AlterLogs {
             retention,
-            moves: Some(self.moves(&placer, Vec::new(), Vec::new())?),
+            moves: Some(self.moves(&placer, placer.targets(), Vec::new(), Vec::new())?),
             wanted,
             has_spare: self.has_spare(options),
             granularity,

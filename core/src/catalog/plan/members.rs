@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use super::Planner;
 use crate::catalog::change::check_name;
 use crate::catalog::count::{catalog_size, odd_floor};
-use crate::catalog::entry::Moves;
 use crate::catalog::place::Placer;
 use crate::catalog::{Check, Edit, NODE_COUNT_MAX, Refusal};
 use crate::id::{GroupId, NodeId};
@@ -13,7 +12,8 @@ use crate::limits::{ADDRESS_SIZE_MAX, NAME_SIZE_MAX};
 use crate::topology::CATALOG;
 
 impl Planner<'_> {
-    /// A name or address may be taken over from a member that is down, in order to replace it.
+    /// A name or address may be taken over from a member that is down, in order to replace it. The name
+    /// comes with its rack, unless another is given.
     pub(super) fn register(
         &mut self,
         node: NodeId,
@@ -30,12 +30,15 @@ impl Planner<'_> {
             let reason = format!("the cluster has {NODE_COUNT_MAX} nodes, which is the limit");
             return Err(Refusal::new(Check::Limit, reason, "remove a node first"));
         }
-        let mut replaces = Vec::new();
+        let (mut replaces, mut rack) = (Vec::new(), rack);
         for (id, other) in &self.catalog.topology.nodes {
             let (is_down, is_joining) = (
                 self.health.down.contains(id),
                 self.catalog.members[id].is_joining,
             );
+            if other.name == name && rack.is_empty() {
+                rack = self.catalog.rack_of(*id);
+            }
             if other.name == name && !is_down {
                 let reason = format!("a node named {name} is running at {}", other.address);
                 return Err(Refusal::new(Check::Duplicate, reason, "use another name"));
@@ -85,14 +88,15 @@ impl Planner<'_> {
         self.resize_catalog(&mut placer, None)?;
         self.grow_logs(&mut placer);
         placer.balance();
-        self.moves(&placer, adding, Vec::new()).map(Edit::Move)
+        self.moves(&placer, placer.targets(), adding, Vec::new())
+            .map(Edit::Move)
     }
 
     /// Takes each log to its wanted count, or else to the highest odd count that is possible.
-    fn grow_logs(&mut self, placer: &mut Placer<'_>) {
+    pub(super) fn grow_logs(&mut self, placer: &mut Placer<'_>) {
         let (mut grown, mut short, mut blocked) = (Vec::new(), Vec::new(), Vec::new());
         for (group, wanted) in self.catalog.wanted_counts() {
-            let current = placer.voters[&group].len();
+            let current = placer.voters(group).len();
             if current >= wanted {
                 continue;
             }
@@ -100,14 +104,14 @@ impl Planner<'_> {
                 possible if possible < wanted => odd_floor(possible),
                 _ => wanted,
             };
-            let origin = self.catalog.origin_of(group);
-            if count > current && self.health.tolerance(group, origin).is_some() {
-                placer.set(group, placer.resized(group, count, None));
+            if count > current && placer.can_move(group) {
+                let voters = placer.resized(group, count, None);
+                placer.set(group, &voters);
                 grown.push(group);
             }
             if wanted > placer.node_count() {
                 short.push(group);
-            } else if placer.voters[&group].len() < wanted {
+            } else if placer.voters(group).len() < wanted {
                 blocked.push(group);
             }
         }
@@ -138,7 +142,7 @@ impl Planner<'_> {
         if leaving
             .iter()
             .all(|node| self.catalog.members[node].is_joining)
-            && self.logs_on(&leaving).is_empty()
+            && self.catalog.logs_on(&leaving).is_empty()
         {
             self.step(format!(
                 "forget {}, which holds no data",
@@ -189,58 +193,33 @@ impl Planner<'_> {
         self.require_idle()?;
         let adding = Vec::from_iter(successor.filter(|node| self.catalog.members[node].is_joining));
         let mut placer = Placer::new(self.catalog, self.health, &adding, &leaving);
-        for group in self
-            .logs_on(&leaving)
-            .into_iter()
-            .filter(|group| *group != CATALOG)
-        {
-            self.resize(
-                &mut placer,
-                group,
-                self.catalog.target_of(group).len(),
-                successor,
-            )?;
+        let mut groups = placer.sorted(self.catalog.logs_on(&leaving));
+        groups.retain(|group| *group != CATALOG);
+        // A lost log must not keep the others from being repaired.
+        let is_repair = leaving.iter().all(|it| self.health.down.contains(it));
+        let is_lost = |group: &mut GroupId| is_repair && !placer.can_move(*group);
+        let lost = Vec::from_iter(groups.extract_if(.., is_lost));
+        for group in groups {
+            let count = self.catalog.target_of(group).len();
+            self.resize(&mut placer, group, count, successor)?;
         }
         self.resize_catalog(&mut placer, successor)?;
-        self.moves(&placer, adding, leaving).map(Edit::Move)
-    }
-
-    /// Moves what can be moved. The nodes stay members, and keep the logs that have no quorum.
-    pub(super) fn replace_dead(&mut self, nodes: &[NodeId]) -> Result<Edit, Refusal> {
-        self.require_idle()?;
-        let dead: Vec<NodeId> = nodes
-            .iter()
-            .copied()
-            .filter(|node| self.health.down.contains(node))
-            .collect();
-        let mut placer = Placer::new(self.catalog, self.health, &[], &dead);
-        for group in self.logs_on(&dead) {
-            let count = self.catalog.target_of(group).len();
-            let voters = placer.resized_within_room(group, count, None);
-            let has_majority = |voters: &[NodeId]| self.health.tolerance(group, voters).is_some();
-            if voters.len() == count
-                && has_majority(&voters)
-                && has_majority(self.catalog.origin_of(group))
-            {
-                placer.set(group, voters);
-            }
-        }
-        self.plan.summary = format!(
-            "rebuild the replicas of {} (dead)",
-            self.catalog.names(&dead)
-        );
-        let moves = self.moves(&placer, Vec::new(), Vec::new())?;
-        if moves.targets.is_empty() {
-            return Err(Refusal::new(
-                Check::TooFewNodes,
-                "no replica can be rebuilt",
-                "add a node, or disk space",
+        let mut targets = placer.targets();
+        lost.iter().for_each(|group| drop(targets.remove(group)));
+        let names = self.catalog.names(&leaving);
+        let moves = self.moves(&placer, targets, adding, leaving)?;
+        if lost.is_empty() {
+            self.step(format!("remove {names} from the cluster"));
+        } else if moves.targets.is_empty() {
+            return Err(self.lost_logs(&lost));
+        } else {
+            let logs = self.log_names(lost);
+            self.plan.summary += &format!(", except for {logs}");
+            self.plan.warnings.push(format!(
+                "there is no live majority to move {logs}, so {names} will stay in the cluster; if they are lost for good, run 'ringwood log delete', and then this command again"
             ));
         }
-        Ok(Edit::Move(Moves {
-            automatic: Some(self.health.down.iter().copied().collect()),
-            ..moves
-        }))
+        Ok(Edit::Move(moves))
     }
 
     pub(super) fn set_address(&mut self, name: &str, address: &str) -> Result<Edit, Refusal> {
@@ -258,7 +237,7 @@ impl Planner<'_> {
         // `health` describes the node at its new address, which may be mistyped.
         if self.health.down.contains(&node) {
             self.catalog
-                .check_stop(name, self.health.clone())
+                .check_stop(&[name.to_owned()], self.health.clone())
                 .map_err(|refusal| {
                     let reason = format!(
                         "{name} does not answer at {address}, and {}",
@@ -302,7 +281,7 @@ impl Planner<'_> {
                     .get(other)
                     .is_some_and(|it| !it.avoids_leading)
         };
-        let mut stuck = self.logs_on(&[node]);
+        let mut stuck = self.catalog.logs_on(&[node]);
         stuck.retain(|group| {
             !self
                 .catalog
@@ -325,7 +304,7 @@ impl Planner<'_> {
     }
 
     /// The catalog keeps an odd number of voters, and grows only onto nodes that are up and have room.
-    fn resize_catalog(
+    pub(super) fn resize_catalog(
         &self,
         placer: &mut Placer<'_>,
         preferred: Option<NodeId>,
@@ -366,19 +345,12 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn find_all(&self, names: &[String]) -> Result<Vec<NodeId>, Refusal> {
+    pub(super) fn find_all(&self, names: &[String]) -> Result<Vec<NodeId>, Refusal> {
         let nodes: Result<BTreeSet<NodeId>, Refusal> = names
             .iter()
             .map(|name| self.catalog.find_node(name))
             .collect();
         Ok(nodes?.into_iter().collect())
-    }
-
-    fn logs_on(&self, nodes: &[NodeId]) -> Vec<GroupId> {
-        let logs = self.catalog.topology.logs.iter();
-        logs.filter(|(_, log)| !log.is_kept() && log.holders.iter().any(|it| nodes.contains(it)))
-            .map(|(group, _)| *group)
-            .collect()
     }
 }
 

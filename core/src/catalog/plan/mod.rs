@@ -3,6 +3,7 @@
 mod assignments;
 mod logs;
 mod members;
+mod repairs;
 mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,11 +13,11 @@ use super::disk::{SPARE_SIZE, shown};
 use super::entry::{Moves, Roster};
 use super::place::Placer;
 use super::{
-    Action, Catalog, Change, Check, Edit, Health, Plan, Refusal, SettingChanges, Tolerance,
+    Action, Catalog, Change, Check, Edit, Health, Plan, Racks, Refusal, SettingChanges, Tolerance,
 };
 use crate::id::{GroupId, NodeId};
 use crate::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SHARD_COUNT_MAX};
-use crate::topology::{CATALOG, Level};
+use crate::topology::{CATALOG, Level, main_name};
 
 /// A plan lists the copies to each node, up to this many.
 const LISTED_NODE_COUNT_MAX: usize = 12;
@@ -77,6 +78,9 @@ impl Catalog {
             Change::RemoveMembers(names) => planner.remove(names),
             Change::ReplaceMember { old, new } => planner.replace(old, new),
             Change::ReplaceDead(nodes) => planner.replace_dead(nodes),
+            Change::RebuildMembers(names) => planner.rebuild_members(names),
+            Change::Heal(unsteady) => planner.heal(unsteady),
+            Change::HealAfter(delay) => planner.set_heal_delay(*delay),
             Change::BalanceReplicas => planner.balance(),
             Change::SetAddress { node, address } => planner.set_address(node, address),
             Change::Drain(name) => planner.drain(name, true),
@@ -109,16 +113,49 @@ impl Catalog {
     /// A plan that moves nothing.
     #[must_use]
     pub fn empty_plan(&self, health: &Health) -> Plan {
-        let tolerances = self
-            .topology
-            .logs
-            .iter()
-            .map(|(group, log)| health.tolerance(*group, &log.voters));
-        Plan {
-            failures_tolerated: unchanged(tolerances.min().flatten().unwrap_or(0)),
+        let logs = self.topology.logs.iter();
+        let logs = logs.map(|(group, log)| (*group, &*log.name, &log.voters[..], &log.voters[..]));
+        let mut plan = Plan {
             version: self.version,
             ..Plan::default()
-        }
+        };
+        plan.set_tolerances(health, &self.racks_with(&[]), &Vec::from_iter(logs));
+        plan
+    }
+}
+
+/// A log, its name, and its voters before and after a change.
+type Placed<'a> = (GroupId, &'a str, &'a [NodeId], &'a [NodeId]);
+
+impl Plan {
+    /// States what the weakest of these logs tolerates.
+    fn set_tolerances(&mut self, health: &Health, racks: &Racks, logs: &[Placed<'_>]) {
+        let weakest = |of: &dyn Fn(GroupId, &[NodeId]) -> usize| {
+            let before = logs.iter().map(|it| of(it.0, it.2)).min().unwrap_or(0);
+            let after = logs.iter().map(|it| of(it.0, it.3)).min().unwrap_or(0);
+            Tolerance {
+                before,
+                during: before.min(after),
+                after,
+            }
+        };
+        self.failures_tolerated = weakest(&|group, voters| {
+            let live = voters.iter().filter(|it| health.is_trusted(group, **it));
+            live.count().saturating_sub(voters.len() / 2 + 1)
+        });
+        self.rack_failures_tolerated =
+            (racks.are_used()).then(|| weakest(&|group, it| racks.tolerance(health, group, it)));
+    }
+}
+
+fn delay_millis(delay: Option<std::time::Duration>) -> Result<Option<u64>, Refusal> {
+    match delay.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)) {
+        Some(0) => Err(Refusal::new(
+            Check::Invalid,
+            "the delay is zero",
+            "give a longer one, or 'off'",
+        )),
+        millis => Ok(millis),
     }
 }
 
@@ -130,14 +167,6 @@ fn shown_rate(bytes_per_second: u64) -> String {
             format!("{}KiB/s", (bytes + 512) >> 10)
         }
         bytes => format!("{}/s", shown(bytes)),
-    }
-}
-
-fn unchanged(count: usize) -> Tolerance {
-    Tolerance {
-        before: count,
-        during: count,
-        after: count,
     }
 }
 
@@ -202,14 +231,28 @@ impl Planner<'_> {
                 "start that node, or add another",
             ));
         }
-        placer.set(group, voters);
+        placer.set(group, &voters);
         Ok(())
     }
 
-    /// Checks the quorums of the placer's draft, and describes how to get there.
+    /// States the failures that these logs tolerate, and names those that will depend on one rack.
+    fn state_risks(&mut self, logs: &[Placed<'_>], adding: &[NodeId]) {
+        let racks = self.catalog.racks_with(adding);
+        self.plan.set_tolerances(self.health, &racks, logs);
+        let is_exposed = |(_, name, _, to): &&Placed<'_>| {
+            to.len() >= 3 && main_name(name).is_none() && !racks.fatal_to(to).is_empty()
+        };
+        let exposed = listed(logs.iter().filter(is_exposed).map(|it| it.1));
+        if !exposed.is_empty() {
+            (self.plan.warnings).push(format!("the loss of one rack would stop {exposed}"));
+        }
+    }
+
+    /// Checks the quorums of the placer's `targets`, and describes how to get there. `leaving` is sorted.
     fn moves(
         &mut self,
         placer: &Placer<'_>,
+        targets: BTreeMap<GroupId, Vec<NodeId>>,
         adding: Vec<NodeId>,
         leaving: Vec<NodeId>,
     ) -> Result<Moves, Refusal> {
@@ -222,12 +265,18 @@ impl Planner<'_> {
         };
         let mut copies: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
         let mut donors = BTreeSet::new();
-        let (mut before, mut after) = (usize::MAX, usize::MAX);
-        let logs = placer.voters.range(GroupId(1)..);
-        for (&group, to) in logs.chain(placer.voters.get_key_value(&CATALOG)) {
+        let (mut placed, mut after) = (Vec::new(), usize::MAX);
+        // The logs that lack a working replica are first, and the catalog is last.
+        let mut logs = Vec::from_iter(&targets);
+        logs.sort_by_cached_key(|&(&group, to)| {
+            let origin = catalog.origin_of(group).iter();
+            let live = origin.filter(|it| health.is_live(group, **it));
+            (group == CATALOG, live.count() >= to.len())
+        });
+        for (&group, to) in logs {
             let (log, from) = (&catalog.topology.logs[&group], catalog.origin_of(group));
             if to == catalog.target_of(group)
-                && !moves.leaving.iter().any(|it| log.holders.contains(it))
+                && !(log.holders.iter()).any(|it| moves.leaving.binary_search(it).is_ok())
             {
                 continue;
             }
@@ -239,7 +288,8 @@ impl Planner<'_> {
                     "wait until 'ringwood status' is healthy",
                 ));
             }
-            before = before.min(self.require_majority(group, from, "has")?);
+            self.require_majority(group, from, "has")?;
+            placed.push((group, &*log.name, from, &to[..]));
             after = after.min(self.require_majority(group, to, "would have")?);
             let mut bytes = 0;
             for node in to.iter().filter(|node| !from.contains(node)) {
@@ -253,7 +303,8 @@ impl Planner<'_> {
                 .push((group, moves.nodes.positions(to), bytes));
         }
         for (node, groups) in &copies {
-            let bytes = groups.iter().map(|group| health.size_of(*group)).sum();
+            let bytes: u64 = groups.iter().map(|group| health.size_of(*group)).sum();
+            let bytes = bytes.max(placer.incoming(*node));
             let fix =
                 "add space there, use a node with a larger disk, or trim or delete logs first";
             self.require_room(*node, bytes, &described(groups), fix)?;
@@ -286,23 +337,13 @@ impl Planner<'_> {
         }
         self.plan.logs_moved = moves.targets.len();
         if !moves.targets.is_empty() {
-            self.plan.failures_tolerated = Tolerance {
-                before,
-                during: before.min(after),
-                after,
-            };
+            self.state_risks(&placed, &moves.adding);
             self.step("switch each log to its new voters once they have caught up");
         }
         if !donors.is_empty() {
             self.step(format!(
                 "delete the old replicas on {}",
                 catalog.names(donors)
-            ));
-        }
-        if !moves.leaving.is_empty() {
-            self.step(format!(
-                "remove {} from the cluster",
-                catalog.names(&moves.leaving)
             ));
         }
         if after == 0 {
@@ -397,15 +438,8 @@ impl Planner<'_> {
     }
 
     fn set_dead_delay(&mut self, delay: Option<std::time::Duration>) -> Result<Edit, Refusal> {
-        let millis = delay.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
+        let millis = delay_millis(delay)?;
         self.plan.summary = match delay {
-            _ if millis == Some(0) => {
-                return Err(Refusal::new(
-                    Check::Invalid,
-                    "the delay is zero",
-                    "give a longer one, or 'off'",
-                ));
-            }
             Some(delay) => format!("rebuild the replicas of nodes that are dead for {delay:?}"),
             None => "never rebuild the replicas of dead nodes automatically".into(),
         };

@@ -49,8 +49,14 @@ fn a_factor_of_two_reads_back_through_member_changes_and_a_restore() {
         name: format!("n{id}"),
         address: String::new(),
     });
-    let restored =
-        (cluster.state()).restored(&voters, 1, &BTreeMap::new(), UnixSeconds(1), String::new());
+    let restored = (cluster.state()).restored(
+        &voters,
+        1,
+        &Spread::default(),
+        &BTreeMap::new(),
+        UnixSeconds(1),
+        String::new(),
+    );
     for (_, log) in restored.user_logs().chain(cluster.state().user_logs()) {
         assert_eq!((log.voters.len(), log.listed_replicas(None).len()), (3, 2));
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const MIB: u64 = 1 << 20;
+pub(super) const MIB: u64 = 1 << 20;
 
 impl Cluster {
     fn at(mut self, level: Level) -> Self {
@@ -39,12 +39,12 @@ impl Cluster {
         self.state().wanted_counts().map(|(_, it)| it).collect()
     }
 
-    fn set_free(&mut self, node: u64, mebibytes: u64) {
+    pub(super) fn set_free(&mut self, node: u64, mebibytes: u64) {
         let disk = Disk::new(mebibytes * MIB, 10_000 * MIB);
         self.health.disks.insert(NodeId(node), disk);
     }
 
-    fn set_sizes(&mut self, mebibytes: u64) {
+    pub(super) fn set_sizes(&mut self, mebibytes: u64) {
         let groups = self.state().user_logs().map(|(group, _)| group);
         self.health.sizes = groups.map(|group| (group, mebibytes * MIB)).collect();
     }
@@ -55,7 +55,7 @@ impl Cluster {
     }
 }
 
-fn replicas(count: usize) -> LogOptions {
+pub(super) fn replicas(count: usize) -> LogOptions {
     LogOptions::default().replicas(count)
 }
 
@@ -165,9 +165,13 @@ fn optional_moves_use_only_the_room_that_there_is() {
 
     let mut cluster = Cluster::new(3, 8);
     cluster.set_sizes(100);
-    cluster.set_free(4, 1250);
+    cluster.set_free(4, 1750);
     cluster.add(4);
-    assert_eq!(cluster.loads()[3], 2, "a third would leave it nearly full");
+    assert_eq!(
+        cluster.loads()[3],
+        2,
+        "a third would leave it short of space"
+    );
 }
 
 #[test]

@@ -40,6 +40,10 @@ enum Subcommand {
         #[arg(long, group = "setting", value_name = "DURATION")]
         #[arg(value_parser = |text: &str| parse_optional(text, parse_duration))]
         replace_dead_after: Option<OrOff<Duration>>,
+        /// After this time, rebuild nodes that are down, add missing replicas, repair racks and relieve full disks, or 'off'
+        #[arg(long, group = "setting", value_name = "DURATION")]
+        #[arg(value_parser = |text: &str| parse_optional(text, parse_duration))]
+        heal_after: Option<OrOff<Duration>>,
         /// Limit how fast each node copies data to new replicas (50MB/s, 400Mbit/s), or 'off'
         #[arg(long, group = "setting", value_name = "RATE")]
         #[arg(value_parser = |text: &str| parse_optional(text, parse_rate))]
@@ -63,8 +67,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     match args.subcommand {
         Subcommand::Show => {
             let (name, it) = (client.cluster().name, overview(&client).await?);
-            let delay = it.replace_dead_after.map_or("off".into(), |it| {
-                humantime::format_duration(it).to_string()
+            let [delay, heal_after] = [it.replace_dead_after, it.heal_after].map(|delay| {
+                delay.map_or("off".into(), |it| {
+                    humantime::format_duration(it).to_string()
+                })
             });
             let limit = it
                 .move_rate_limit
@@ -76,13 +82,13 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             } else {
                 ""
             };
-            let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "level": level, "shards": it.shards, "replace_dead_after": delay, "move_rate_limit": it.move_rate_limit.map(Wide), "archive": it.archive });
+            let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "level": level, "shards": it.shards, "replace_dead_after": delay, "heal_after": heal_after, "move_rate_limit": it.move_rate_limit.map(Wide), "archive": it.archive });
             let catalog = if it.has_catalog { "yes" } else { "no" };
             print(
                 global,
                 &document,
                 &format!(
-                    "cluster: {name}\ncatalog: {catalog}\nfeature level: {level}{upgrade}\nshards: {}\nreplace-dead-after: {delay}\nmove-rate-limit: {limit}\narchive: {}\n",
+                    "cluster: {name}\ncatalog: {catalog}\nfeature level: {level}{upgrade}\nshards: {}\nreplace-dead-after: {delay}\nheal-after: {heal_after}\nmove-rate-limit: {limit}\narchive: {}\n",
                     it.shards,
                     it.archive.as_deref().unwrap_or("none")
                 ),
@@ -91,6 +97,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         Subcommand::Set {
             shards,
             replace_dead_after,
+            heal_after,
             move_rate_limit,
             archive,
             take_over_archive,
@@ -123,6 +130,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             let changes = [
                 move_rate_limit.map(Change::LimitMoveRate),
                 replace_dead_after.map(Change::ReplaceDeadAfter),
+                heal_after.map(Change::HealAfter),
                 archive.map(|it| Change::SetArchive(it, ringwood_net::clock::random_u64())),
             ];
             for change in changes.into_iter().flatten() {

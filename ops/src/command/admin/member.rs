@@ -1,14 +1,19 @@
 //! `member`: lists, adds, removes and replaces nodes.
 
+use std::collections::BTreeMap;
+
+use ringwood_core::id::NodeId;
+use ringwood_kafka::broker_number;
 use ringwood_net::client::admin::{Change, MemberState, MemberView, Overview};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::{Global, parse_address, parse_name};
 use ringwood_ops::cli::output::{self, Wide};
 use ringwood_ops::cli::signals;
+use ringwood_ops::cli::units::show_size;
 use ringwood_ops::remote::connect;
 use serde_json::{Value, json};
 
-use super::{Ask, Flags, history, op, overview, print};
+use super::{Ask, Flags, history, op, overview_with_sizes, print};
 
 /// In a larger cluster, the table omits the nodes that are active and alive.
 const ROW_COUNT_MAX: usize = 50;
@@ -60,7 +65,15 @@ enum Subcommand {
         #[command(flatten)]
         flags: Flags,
     },
-    /// Add missing replicas, and spread all evenly over the members and racks
+    /// Copy the replicas of nodes that are down to the others; the nodes stay members
+    Rebuild {
+        /// Nodes that are down, for whatever reason
+        #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
+        names: Vec<String>,
+        #[command(flatten)]
+        flags: Flags,
+    },
+    /// Add missing replicas, and spread all over the racks and members, by topic, size and count
     Balance(Flags),
     /// Change the address at which nodes and clients reach a node
     SetAddress {
@@ -82,18 +95,21 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let client = connect::open(global).await?;
     let (change, flags) = match args.subcommand {
         Subcommand::List { all } => {
-            let overview = overview(&client).await?;
-            let members: Vec<Value> = overview.members.iter().map(member_json).collect();
+            let overview = overview_with_sizes(&client).await?;
+            let sizes = sizes(&overview);
+            let members = overview.members.iter();
+            let members = Vec::from_iter(members.map(|it| member_json(it, sizes[&it.id])));
             return print(
                 global,
                 &json!({ "schema": "ringwood.members/v1", "members": members }),
-                &page(&overview, all),
+                &page(&overview, &sizes, all),
             );
         }
         Subcommand::History => return op::print_list(global, &history(&client).await?),
         Subcommand::Add { names, flags } => (Change::AddMembers(names), flags),
         Subcommand::Remove { names, flags } => (Change::RemoveMembers(names), flags),
         Subcommand::Replace { old, new, flags } => (Change::ReplaceMember { old, new }, flags),
+        Subcommand::Rebuild { names, flags } => (Change::RebuildMembers(names), flags),
         Subcommand::Balance(flags) => (Change::BalanceReplicas, flags),
         Subcommand::SetAddress {
             name,
@@ -110,7 +126,19 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     flags.run(&client, change, Ask::Always, global).await
 }
 
-fn member_json(member: &MemberView) -> Value {
+/// The bytes of the logs on each node. `None` if no replica of one of them has answered.
+fn sizes(overview: &Overview) -> BTreeMap<NodeId, Option<u64>> {
+    let mut sizes = BTreeMap::from_iter(overview.members.iter().map(|it| (it.id, Some(0))));
+    for log in &overview.logs {
+        for node in &log.voters {
+            let add = |sum: &mut Option<u64>| *sum = sum.zip(log.size).map(|(a, b)| a + b);
+            sizes.entry(*node).and_modify(add);
+        }
+    }
+    sizes
+}
+
+fn member_json(member: &MemberView, size: Option<u64>) -> Value {
     json!({
         "id": Wide(member.id.0),
         "name": member.name,
@@ -120,10 +148,12 @@ fn member_json(member: &MemberView) -> Value {
         "rack": member.rack,
         "replicas": member.replicas,
         "catalog": member.holds_catalog,
+        "size_bytes": size.map(Wide),
+        "broker_id": broker_number(member.id),
     })
 }
 
-fn page(overview: &Overview, all: bool) -> String {
+fn page(overview: &Overview, sizes: &BTreeMap<NodeId, Option<u64>>, all: bool) -> String {
     let is_ordinary = |it: &MemberView| {
         it.state == MemberState::Active
             && it.gossip.as_deref() == Some("alive")
@@ -131,7 +161,7 @@ fn page(overview: &Overview, all: bool) -> String {
     };
     let is_short = all || overview.members.len() <= ROW_COUNT_MAX;
     let mut table = output::table(&[
-        "NODE", "ADDRESS", "STATE", "GOSSIP", "RACK", "REPLICAS", "CATALOG",
+        "NODE", "ADDRESS", "STATE", "GOSSIP", "RACK", "REPLICAS", "CATALOG", "SIZE", "BROKER",
     ]);
     for member in overview
         .members
@@ -146,6 +176,8 @@ fn page(overview: &Overview, all: bool) -> String {
             member.rack.as_deref().unwrap_or("-"),
             &member.replicas.to_string(),
             if member.holds_catalog { "yes" } else { "-" },
+            &sizes[&member.id].map_or("-".into(), show_size),
+            &broker_number(member.id).to_string(),
         ]);
     }
     let mut page = output::table_text(&mut table);

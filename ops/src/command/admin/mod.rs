@@ -110,15 +110,25 @@ fn plan_text(plan: &Plan) -> String {
     if plan.steps.is_empty() {
         text += "  nothing needs to change\n";
     }
-    let Tolerance {
-        before,
-        during,
-        after,
-        ..
-    } = plan.failures_tolerated;
     text += &deleted_text(&plan.log_sizes);
     text += &format!("  bytes to move: {}\n", show_size(plan.bytes));
-    text += &format!("  failures tolerated: {before} before, {during} during, {after} after\n");
+    let tolerances = [
+        ("", Some(plan.failures_tolerated)),
+        ("rack ", plan.rack_failures_tolerated),
+    ];
+    for (kind, tolerance) in tolerances {
+        if let Some(Tolerance {
+            before,
+            during,
+            after,
+            ..
+        }) = tolerance
+        {
+            text += &format!(
+                "  {kind}failures tolerated: {before} before, {during} during, {after} after\n"
+            );
+        }
+    }
     text.extend(
         plan.warnings
             .iter()
@@ -166,6 +176,7 @@ fn change_json(plan: &Plan, state: &str, operation: Option<u64>) -> Value {
             "bytes": Wide(plan.bytes),
             "deleted_logs": Vec::from_iter(deleted),
             "failures_tolerated": plan.failures_tolerated,
+            "rack_failures_tolerated": plan.rack_failures_tolerated,
         },
     })
 }

@@ -1,14 +1,14 @@
 //! `node`: prepares a node for maintenance.
 
-use ringwood_net::client::CatalogError;
-use ringwood_net::client::admin::{Change, Check};
+use ringwood_net::client::admin::{Change, Check, MemberView};
+use ringwood_net::client::{CatalogError, Client};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::{Global, parse_name};
 use ringwood_ops::cli::signals;
 use ringwood_ops::remote::connect::{self, catalog_failure};
 use serde_json::json;
 
-use super::{Ask, Flags, print, wait_until};
+use super::{Ask, Flags, overview, print, wait_until};
 
 /// Prepare a node for a restart or maintenance
 #[derive(Debug, clap::Args)]
@@ -28,11 +28,15 @@ enum Subcommand {
     Drain(Target),
     /// Let a drained node lead again
     Undrain(Target),
-    /// Exit with 0 if every log keeps an up-to-date majority without the node, and 5 if not
+    /// Exit with 0 if every log keeps an up-to-date majority without the nodes, and 5 if not
     SafeToStop {
-        /// The node
-        #[arg(value_parser = parse_name)]
-        name: String,
+        /// Nodes that would be down at the same time
+        #[arg(value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
+        #[arg(required_unless_present = "rack")]
+        names: Vec<String>,
+        /// Also all nodes of this rack
+        #[arg(long, value_delimiter = ',')]
+        rack: Vec<String>,
     },
 }
 
@@ -73,13 +77,23 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 .run(&client, Change::Undrain(name), Ask::Always, global)
                 .await
         }
-        Subcommand::SafeToStop { name } => {
-            let document = |reason: Option<&str>| json!({ "schema": "ringwood.safe-to-stop/v1", "node": name, "safe": reason.is_none(), "reason": reason });
-            match client.safe_to_stop(&name).await {
+        Subcommand::SafeToStop { mut names, rack } => {
+            let mut nodes = names.clone();
+            for member in members_of(&client, &rack).await? {
+                // Two nodes can share a name.
+                nodes.push(member.id.to_string());
+                names.push(member.name);
+            }
+            names.sort_unstable();
+            names.dedup();
+            let name = names.join(", ");
+            let document = |reason: Option<&str>| json!({ "schema": "ringwood.safe-to-stop/v1", "node": name, "nodes": names, "safe": reason.is_none(), "reason": reason });
+            let verb = if names.len() == 1 { "is" } else { "are" };
+            match client.safe_to_stop_all(&nodes).await {
                 Ok(()) => print(
                     global,
                     &document(None),
-                    &format!("{name} is safe to stop: every log keeps a majority\n"),
+                    &format!("{name} {verb} safe to stop: every log keeps a majority\n"),
                 ),
                 Err(CatalogError::Refused(refusal)) if refusal.check == Check::NoMajority => {
                     print(global, &document(Some(&refusal.reason)), "")?;
@@ -88,5 +102,21 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 Err(error) => Err(catalog_failure(error)),
             }
         }
+    }
+}
+
+async fn members_of(client: &Client, racks: &[String]) -> Result<Vec<MemberView>, Failure> {
+    if racks.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut members = overview(client).await?.members;
+    members.retain(|it| it.rack.as_ref().is_some_and(|it| racks.contains(it)));
+    let is_empty = |rack: &&String| members.iter().all(|it| it.rack.as_ref() != Some(rack));
+    match racks.iter().find(is_empty) {
+        Some(rack) => Err(
+            Failure::new(Exit::Refused, format!("no node is in rack {rack}"))
+                .fix("see 'ringwood member list'"),
+        ),
+        None => Ok(members),
     }
 }

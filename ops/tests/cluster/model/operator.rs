@@ -405,7 +405,7 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Replaces a founder, dead or alive, with `n4`.
+    /// Replaces a founder, dead or alive, with `n4`. The cluster may also heal itself onto `n4`.
     fn replace_node(&mut self) {
         if self.cluster.fleet().addresses.contains_key("n4") {
             return;
@@ -413,16 +413,31 @@ impl<'a> Operator<'a> {
         self.heal();
         self.cluster.fleet().await_health();
         let (name, is_dead) = (self.any_node(), self.rng.bool());
+        let heals = self.rng.bool() && binary() == current();
         self.world
-            .note(format_args!("replace {name}; dead: {is_dead}"));
+            .note(format_args!("replace {name}; dead: {is_dead}; heals: {heals}"));
         self.cluster.fleet().register("n4", "");
         self.serve("n4");
         let fleet = self.cluster.fleet();
         fleet.await_gossip();
+        if heals {
+            fleet.change("member add n4");
+            fleet.change("cluster set --heal-after 1s");
+        }
         if is_dead {
             fleet.kill(&name);
+        } else if heals {
+            fleet.running.remove(&name).unwrap().end();
         }
-        fleet.change(&format!("member replace {name} n4"));
+        if heals {
+            fleet.await_overview("its replicas are rebuilt", |it| {
+                let mut old = it.members.iter().filter(|it| it.name == name);
+                old.all(|it| it.replicas == 0 && !it.holds_catalog)
+            });
+            fleet.change(&format!("member remove {name}"));
+        } else {
+            fleet.change(&format!("member replace {name} n4"));
+        }
         fleet.running.remove(&name);
         *lock(&self.world.endpoints) = fleet.endpoints();
     }

@@ -1,11 +1,12 @@
-//! Capacity warnings of `status`: nearly full disks, logs below their replica count, and
-//! certificates that expire soon.
+//! Capacity warnings of `status`: nearly full disks, logs below their replica count or exposed
+//! to the loss of a rack, and certificates that expire soon.
 //!
 //! None makes a cluster unhealthy, because everything in it still works.
 
 use std::collections::BTreeMap;
 
-use ringwood_core::catalog::Expiries;
+use ringwood_core::catalog::{Expiries, Racks};
+use ringwood_core::topology::CATALOG_NAME;
 use ringwood_net::client::admin::{LogView, MemberState, OperationState, Overview};
 use serde::Serialize;
 
@@ -23,7 +24,15 @@ pub struct Capacity {
     /// Only nodes that have reported their disk usage.
     disks: Vec<NodeDisk>,
     logs_below_count: Vec<ShortLog>,
+    /// The logs that the loss of one rack would stop.
+    logs_at_rack_risk: Vec<ExposedLog>,
     certificates: Vec<Certificate>,
+}
+
+#[derive(Debug, Serialize)]
+struct ExposedLog {
+    name: String,
+    racks: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -57,6 +66,7 @@ impl Capacity {
         if let Some(overview) = overview {
             capacity.add_disks(overview);
             capacity.add_logs(overview);
+            capacity.add_racks(overview);
         }
         capacity
     }
@@ -82,6 +92,45 @@ impl Capacity {
                 size_bytes: Wide(disk.size),
                 nearly_full: disk.is_nearly_full(),
             });
+        }
+    }
+
+    fn add_racks(&mut self, overview: &Overview) {
+        let members = || {
+            overview
+                .members
+                .iter()
+                .filter(|it| it.state != MemberState::Joining)
+        };
+        let racks = Racks::new(members().map(|it| (it.id, it.rack.as_deref().unwrap_or(""))));
+        let catalog = Vec::from_iter(members().filter(|it| it.holds_catalog).map(|it| it.id));
+        let is_moving = (overview.operations.iter()).any(|it| it.state == OperationState::Running);
+        let logs = overview.logs.iter();
+        let logs = logs.map(|it| (it.name.as_str(), &it.voters, it.is_assigned));
+        let mut alike: BTreeMap<(&str, Vec<&str>), Vec<&str>> = BTreeMap::new();
+        for (name, voters, is_assigned) in [(CATALOG_NAME, &catalog, false)].into_iter().chain(logs)
+        {
+            let fatal = racks.fatal_to(voters);
+            let fix = match () {
+                () if fatal.is_empty() => continue,
+                () if !racks.can_spread(voters.len()) => {
+                    "to survive that, a log needs 3 or 5 replicas, and enough nodes in three racks"
+                }
+                () if is_assigned => "reassign the replicas, which were placed by hand",
+                () if is_moving => "see 'ringwood op watch'",
+                () => "run 'ringwood member balance'",
+            };
+            self.logs_at_rack_risk.push(ExposedLog {
+                name: name.to_owned(),
+                racks: fatal.iter().map(ToString::to_string).collect(),
+            });
+            alike.entry((fix, fatal)).or_default().push(name);
+        }
+        for ((fix, racks), names) in alike {
+            let (racks, names) = (racks.join(" or "), listed(&names));
+            (self.warnings).push(format!(
+                "the loss of rack {racks} would stop {names}; {fix}"
+            ));
         }
     }
 
@@ -115,13 +164,8 @@ impl Capacity {
             }
         }
         for ((replicas, wanted, is_moving), logs) in alike {
-            let first = logs.iter().take(NAME_COUNT_MAX).map(|it| it.name.as_str());
-            let names = first.collect::<Vec<_>>().join(", ");
-            let subject = match logs.len() {
-                1 => format!("{names} has"),
-                ..=NAME_COUNT_MAX => format!("{names} have"),
-                count => format!("{names} and {} more have", count - NAME_COUNT_MAX),
-            };
+            let names = listed(&Vec::from_iter(logs.iter().map(|it| it.name.as_str())));
+            let subject = format!("{names} {}", if logs.len() == 1 { "has" } else { "have" });
             let fix = match wanted.saturating_sub(member_count) {
                 _ if is_moving => "see 'ringwood op watch'".into(),
                 0 => "run 'ringwood member balance'".into(),
@@ -131,5 +175,13 @@ impl Capacity {
             self.warnings
                 .push(format!("{subject} {replicas} of {wanted} replicas; {fix}"));
         }
+    }
+}
+
+/// The first few names, and how many more there are.
+fn listed(names: &[&str]) -> String {
+    match names.split_at_checked(NAME_COUNT_MAX) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
     }
 }

@@ -36,6 +36,8 @@ const PEER_COUNT_MAX: usize = 32;
 const GROUP_COUNT_MAX: usize = 100;
 /// Logs with a series of their own: the largest on the node, and those with most to compact.
 const LOG_COUNT_MAX: usize = 50;
+/// Logs that are named as depending on one rack. Each raises an alert.
+const RISK_COUNT_MAX: usize = 10;
 
 /// The data of one scrape.
 #[derive(Debug)]
@@ -47,6 +49,8 @@ pub(super) struct Scrape {
     pub(super) consumers: Option<Lags>,
     pub(super) compaction: Compaction,
     pub(super) last_backup: u64,
+    pub(super) rack_risks: Arc<Vec<(String, String)>>,
+    pub(super) repair_count: u64,
     pub(super) lacks_revocations: bool,
     pub(super) revoked_count: usize,
     pub(super) kafka: Option<Arc<Counters>>,
@@ -173,6 +177,10 @@ impl Scrape {
         out.gauge("cluster_nodes", "Nodes in the cluster.", topology.nodes.len())?;
         let reassigning = topology.logs.values().filter(|log| log.reassignment.is_some());
         out.gauge("cluster_reassignments", "Partitions that a Kafka client's reassignment is moving.", reassigning.count())?;
+        out.gauge("cluster_rack_risk_logs", "Logs that the loss of one rack would stop.", self.rack_risks.len())?;
+        let risks = self.rack_risks.iter().take(RISK_COUNT_MAX).map(|(log, rack)| ([log.clone(), rack.clone()], 1));
+        out.table(Gauge, "log_rack_risk", "1 for the first of them, with that rack.", ["log", "rack"], &Vec::from_iter(risks))?;
+        out.counter("automatic_changes", "Rebuilds, repairs and cancellations that this node has started by itself.", self.repair_count)?;
         out.gauge("catalog_revision", "The catalog revision that the node has applied.", topology.revision)?;
         if let Some(has_leader) = self.shards().find_map(|it| it.catalog_has_leader) {
             out.gauge("catalog_has_leader", "Whether the node's catalog replica knows a leader.", u64::from(has_leader))?;
@@ -467,6 +475,8 @@ mod tests {
                 ..Compaction::default()
             },
             last_backup: 0,
+            rack_risks: Arc::new(vec![Default::default(); 10_000]),
+            repair_count: 0,
             lacks_revocations: false,
         };
         let requests = &scrape.kafka.as_ref().unwrap().requests;

@@ -218,6 +218,8 @@ async fn metrics(
         consumers,
         compaction: context.observer.compaction(),
         last_backup: context.observer.last_backup(),
+        rack_risks: context.observer.rack_risks(),
+        repair_count: context.observer.repair_count(),
         kafka: context.kafka.clone(),
         lacks_revocations: context.security.lacks_revocations(),
         revoked_count: context.security.policy().revoked_certificates().len(),

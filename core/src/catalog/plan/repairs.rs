@@ -1,0 +1,169 @@
+//! Plans that rebuild the replicas of lost nodes, and that heal the placement.
+
+use std::time::Duration;
+
+use super::{Planner, delay_millis};
+use crate::catalog::count::catalog_size;
+use crate::catalog::entry::Moves;
+use crate::catalog::place::Placer;
+use crate::catalog::{Catalog, Check, Edit, Health, Refusal};
+use crate::id::{GroupId, NodeId, UnixSeconds};
+use crate::topology::CATALOG;
+
+/// Moves what can be moved from these nodes. Returns the logs that move, and those that stay.
+fn rebuild(
+    catalog: &Catalog,
+    health: &Health,
+    placer: &mut Placer<'_>,
+    dead: &[NodeId],
+) -> (Vec<GroupId>, Vec<GroupId>) {
+    let mut groups = placer.sorted(catalog.logs_on(dead));
+    groups.retain(|group| placer.voters(*group).iter().any(|it| dead.contains(it)));
+    groups.into_iter().partition(|&group| {
+        let count = catalog.target_of(group).len();
+        let voters = placer.resized_within_room(group, count, None);
+        let moves = voters.len() == count
+            && health.tolerance(group, &voters).is_some()
+            && placer.can_move(group);
+        if moves {
+            placer.set(group, &voters);
+        }
+        moves
+    })
+}
+
+impl Planner<'_> {
+    pub(super) fn set_heal_delay(&mut self, delay: Option<Duration>) -> Result<Edit, Refusal> {
+        self.plan.summary = match delay {
+            Some(delay) => format!("heal the cluster after {delay:?}"),
+            None => "never heal the cluster automatically".into(),
+        };
+        self.step("store the setting in the catalog");
+        if delay.is_some() {
+            self.step("from then on, rebuild the replicas of nodes that are down for that long, unless they are drained");
+            self.step("also add missing replicas, repair racks, and relieve nearly full disks");
+        }
+        let millis = delay_millis(delay)?;
+        Ok(Edit::HealAfter { millis })
+    }
+
+    pub(super) fn rebuild_members(&mut self, names: &[String]) -> Result<Edit, Refusal> {
+        let nodes = self.find_all(names)?;
+        if let Some(node) = nodes.iter().find(|it| !self.health.down.contains(it)) {
+            let reason = format!("{} is running", self.catalog.names([node]));
+            let fix =
+                "use 'ringwood member remove' or 'ringwood member replace' for a running node";
+            return Err(Refusal::new(Check::Invalid, reason, fix));
+        }
+        self.require_idle()?;
+        self.plan.summary = format!("rebuild the replicas of {}", self.catalog.names(&nodes));
+        self.rebuild(&nodes).map(Edit::Move)
+    }
+
+    /// The nodes stay members, and keep the logs that cannot move.
+    fn rebuild(&mut self, dead: &[NodeId]) -> Result<Moves, Refusal> {
+        let mut placer = Placer::new(self.catalog, self.health, &[], dead);
+        let (_, left) = rebuild(self.catalog, self.health, &mut placer, dead);
+        let moves = self.moves(&placer, placer.targets(), Vec::new(), Vec::new())?;
+        let names = self.catalog.names(dead);
+        if moves.targets.is_empty() && left.is_empty() {
+            let (reason, fix) = (
+                format!("there is no replica on {names}"),
+                "see 'ringwood member list'",
+            );
+            return Err(Refusal::new(Check::NotFound, reason, fix));
+        }
+        let (cramped, lost): (Vec<_>, Vec<_>) = left.iter().partition(|it| placer.can_move(**it));
+        if moves.targets.is_empty() && cramped.is_empty() {
+            return Err(self.lost_logs(&lost));
+        } else if moves.targets.is_empty() {
+            let reason = format!("no other node can take {}", self.log_names(cramped));
+            let fix = "add a node or disk space, or use 'ringwood member replace'";
+            return Err(Refusal::new(Check::TooFewNodes, reason, fix));
+        }
+        for (groups, cause) in [
+            (lost, "a live majority"),
+            (cramped, "another node with room"),
+        ] {
+            if !groups.is_empty() {
+                let logs = self.log_names(groups);
+                (self.plan.warnings)
+                    .push(format!("{logs} will stay on {names}, for lack of {cause}"));
+            }
+        }
+        Ok(moves)
+    }
+
+    /// Rebuilds those of the nodes that do not answer, or first cancels an operation that is in the way.
+    pub(super) fn replace_dead(&mut self, nodes: &[NodeId]) -> Result<Edit, Refusal> {
+        let mut dead = nodes.to_vec();
+        dead.retain(|node| self.health.down.contains(node));
+        let names = self.catalog.names(&dead);
+        if let Some(id) = self.operation_in_the_way(&dead) {
+            let edit = self.cancel(id)?;
+            self.plan.summary += &format!(", to rebuild the replicas of {names}");
+            return Ok(edit);
+        }
+        self.require_idle()?;
+        self.plan.summary = format!("rebuild the replicas of {names} (dead)");
+        let moves = self.rebuild(&dead)?;
+        Ok(self.automatic(moves))
+    }
+
+    /// The running operation, if a rebuild would restore a replica that it does not.
+    fn operation_in_the_way(&self, dead: &[NodeId]) -> Option<u64> {
+        let running = self.catalog.running.as_ref()?;
+        let planned = Placer::new(self.catalog, self.health, &[], &[]);
+        let needs_dead = |group| planned.voters(group).iter().any(|it| dead.contains(it));
+        // An operation that copies to a dead node cannot end. An operator decides about their own.
+        let mut copies = self.catalog.copies().into_keys();
+        if running.automatic.is_some() && copies.any(|it| dead.contains(&it)) {
+            return Some(running.id);
+        }
+        let mut idle = self.catalog.clone();
+        idle.cancel(UnixSeconds(0), running.id).ok()?;
+        let mut placer = Placer::new(&idle, self.health, &[], dead);
+        let (rebuilt, _) = rebuild(&idle, self.health, &mut placer, dead);
+        rebuilt.into_iter().any(needs_dead).then_some(running.id)
+    }
+
+    /// Adds missing replicas, or else repairs racks and relieves disks, without the `unsteady` nodes.
+    pub(super) fn heal(&mut self, unsteady: &[NodeId]) -> Result<Edit, Refusal> {
+        self.require_idle()?;
+        let mut health = self.health.clone();
+        health.down.extend(unsteady);
+        let mut placer = Placer::new(self.catalog, &health, &[], &[]);
+        let before = placer.targets();
+        if catalog_size(placer.node_count()) > before[&CATALOG].len() {
+            // It fails if too few nodes are up, which must not hold up the logs.
+            let _ = self.resize_catalog(&mut placer, None);
+        }
+        self.grow_logs(&mut placer);
+        self.plan.summary = "heal: add missing replicas".into();
+        if placer.targets() == before {
+            placer.repair();
+            self.plan.summary = "heal: repair racks and relieve disks".into();
+        }
+        let moves = self.moves(&placer, placer.targets(), Vec::new(), Vec::new())?;
+        if moves.targets.is_empty() || self.catalog.heal_after_ms.is_none() {
+            let (reason, fix) = ("there is nothing to heal", "see 'ringwood status'");
+            return Err(Refusal::new(Check::NotFound, reason, fix));
+        }
+        Ok(self.automatic(moves))
+    }
+
+    fn automatic(&self, moves: Moves) -> Edit {
+        let automatic = Some(self.health.down.iter().copied().collect());
+        Edit::Move(Moves { automatic, ..moves })
+    }
+
+    pub(super) fn lost_logs(&self, groups: &[GroupId]) -> Refusal {
+        let logs = self.log_names(groups.iter().copied());
+        let down = self.catalog.names(&self.health.down);
+        Refusal::new(
+            Check::NoMajority,
+            format!("there is no live majority for {logs}; down: {down}"),
+            "start the failed nodes; if they are lost for good, use 'ringwood log delete', or see 'ringwood recover --help'",
+        )
+    }
+}

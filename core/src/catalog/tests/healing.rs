@@ -1,0 +1,124 @@
+//! Rebuilds and healing.
+
+use super::placement::replicas;
+use super::*;
+
+/// A cluster whose leader looks at it every second.
+struct Watched {
+    cluster: Cluster,
+    healer: Healer,
+    seconds: u64,
+}
+
+impl Watched {
+    fn new(mut cluster: Cluster) -> Self {
+        cluster.finish(Change::HealAfter(Some(Duration::from_secs(10))));
+        let healer = Healer::default();
+        Self {
+            cluster,
+            healer,
+            seconds: 0,
+        }
+    }
+
+    /// Lets time pass while these nodes have shut down. Returns the changes that the cluster has made.
+    fn pass(&mut self, seconds: u64, down: &[u64]) -> Vec<String> {
+        let (cluster, mut made) = (&mut self.cluster, Vec::new());
+        cluster.health.down = down.iter().copied().map(NodeId).collect();
+        let state = |id: &NodeId| {
+            (
+                *id,
+                if down.contains(&id.0) {
+                    State::Left
+                } else {
+                    State::Alive
+                },
+            )
+        };
+        let states = cluster.state().members.keys().map(state).collect();
+        for _ in 0..seconds {
+            self.seconds += 1;
+            let now = Nanos::from_millis(1000 * self.seconds);
+            let mut changes = self.healer.poll(now, cluster.state(), &states).into_iter();
+            made.extend(changes.find_map(|it| Some(cluster.change(it).ok()?.summary)));
+            cluster.report();
+        }
+        made
+    }
+}
+
+const REPAIR: &str = "heal: repair racks and relieve disks";
+
+#[test]
+fn a_rack_is_repaired_once_its_node_is_steady() {
+    let mut it = Watched::new(Cluster::in_racks("abca"));
+    it.cluster.create_topic("t", 6, replicas(3));
+    assert_eq!(it.pass(60, &[3]), ["rebuild the replicas of n3 (dead)"]);
+    assert_eq!(it.cluster.state().rack_risks().len(), 7);
+    for _ in 0..10 {
+        assert_eq!([it.pass(8, &[]), it.pass(2, &[3])].concat(), [""; 0]);
+    }
+    assert_eq!(it.pass(100, &[]), [REPAIR]);
+    assert_eq!(it.cluster.state().rack_risks(), []);
+    it.cluster.finish(Change::Drain("n3".into()));
+    assert_eq!(it.pass(60, &[3]), [""; 0]);
+    let plan = it.cluster.finish(Change::RebuildMembers(names("n", [3])));
+    assert_eq!((plan.logs_moved, it.cluster.loads()[2]), (7, 0));
+    assert_eq!(
+        it.cluster.change(Change::RebuildMembers(names("n", [2]))),
+        Err(Check::Invalid)
+    );
+}
+
+#[test]
+fn missing_replicas_are_added_and_a_full_disk_is_relieved_once() {
+    let mut it = Watched::new(Cluster::new(1, 10));
+    it.cluster.set_sizes(950);
+    for id in 2..=4 {
+        it.cluster.change(register(id, id, id, "")).unwrap();
+        it.cluster.set_free(id, 0);
+    }
+    it.cluster.finish(Change::AddMembers(names("n", 2..=4)));
+    let disk_size = |id| if id == 1 { 10_000 } else { 20_000 };
+    it.cluster.report_disks(disk_size);
+    assert_eq!(it.pass(19, &[]), ["heal: add missing replicas"]);
+    it.cluster.report_disks(disk_size);
+    assert_eq!(it.pass(15, &[]), [REPAIR]);
+    assert_eq!(it.cluster.loads()[0], 8, "it keeps 15 % free");
+    it.cluster.report_disks(disk_size);
+    assert_eq!(it.pass(100, &[]), [""; 0]);
+}
+
+#[test]
+fn a_rebuild_cancels_only_an_operation_that_does_not_restore_the_replicas() {
+    for (leaving, expected) in [(5, 0), (4, 2)] {
+        let mut it = Watched::new(Cluster::new(5, 10));
+        it.cluster.change(register(6, 6, 6, "")).unwrap();
+        it.cluster.change(replace(leaving, 6)).unwrap();
+        // The operation waits for n6, whose failure gossip has not noticed.
+        it.cluster.health.down = [NodeId(5), NodeId(6)].into();
+        let attempt = |_| it.cluster.change(Change::ReplaceDead(vec![NodeId(5)])).ok();
+        let made = Vec::from_iter((0..3).filter_map(attempt).map(|it| it.summary));
+        assert_eq!(made.len(), expected, "{made:?}");
+        assert!(
+            made.first()
+                .is_none_or(|it| it.ends_with("to rebuild the replicas of n5"))
+        );
+    }
+}
+
+#[test]
+fn a_lost_log_holds_up_only_itself() {
+    let mut cluster = Cluster::new(3, 2);
+    cluster.create_topic("scratch", 3, replicas(1).compact(true));
+    cluster.change(register(4, 4, 4, "")).unwrap();
+    cluster.health.down = [NodeId(3)].into();
+    let plan = cluster.finish(replace(3, 4));
+    assert_eq!(plan.summary, "replace n3 with n4, except for scratch-2");
+    assert_eq!(cluster.loads(), [3, 3, 1, 2]);
+    let refusal = cluster.state().plan(&replace(3, 4), &cluster.health);
+    assert!(refusal.unwrap_err().fix.contains("log delete"));
+    cluster.finish(Change::DeleteLogs(names("scratch-", [2])));
+    cluster.finish(replace(3, 4));
+    assert_eq!(cluster.loads(), [3, 3, 2]);
+}
