@@ -135,12 +135,12 @@ impl Cluster {
 
 fn growth() {
     println!(
-        "the worst of 20 seeds\nnodes    topics x partitions  fullest / mean  moved / fair share"
+        "the worst of 10 seeds\nnodes    topics x partitions  fullest / mean  moved / fair share"
     );
     for (from, to) in [(3, 7), (6, 10)] {
         for (topic_count, partitions) in [(1, 24), (4, 12), (20, 6), (100, 1), (30, 50)] {
             let (mut fullest, mut moved) = (0.0, 0.0);
-            for seed in 0..20 {
+            for seed in 0..10 {
                 let mut cluster = Cluster::new(from, to, 0);
                 cluster.fill(seed, topic_count, partitions);
                 let copied = cluster.run(&Change::AddMembers(node_names(from + 1..=to)));

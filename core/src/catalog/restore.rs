@@ -106,6 +106,12 @@ impl Catalog {
             placed.push((group, shard, voters));
         }
         // Only the catalog has a majority yet, so only it can move to better racks.
+        let voters = placer
+            .voters(CATALOG)
+            .len()
+            .min(placer.catalog_size().max(3));
+        let voters = placer.resized(CATALOG, voters, None);
+        placer.set(CATALOG, &voters);
         placer.repair();
         placed.push((CATALOG, ShardId(0), placer.voters(CATALOG)));
         for (group, shard, mut voters) in placed {

@@ -18,7 +18,9 @@ fn a_rack_is_lost_and_returns_without_stopping_a_log_or_needing_a_command() {
     for (name, number) in joining.iter().zip(4..) {
         fleet.join(name, &rack(number));
     }
-    fleet.await_overview("all have racks", |it| it.members.iter().all(|it| it.rack.is_some()));
+    fleet.await_overview("all have racks", |it| {
+        it.members.iter().all(|it| it.rack.is_some())
+    });
     fleet.change(&format!("member add {}", joining.join(" ")));
     fleet.change("node drain n3");
     let plan = fleet.run(&format!("topic create t -p {count} --wait"));
@@ -27,7 +29,9 @@ fn a_rack_is_lost_and_returns_without_stopping_a_log_or_needing_a_command() {
     fleet.change("cluster set --heal-after 1s");
     fleet.await_health();
     let load = fleet.load(&["a", "t-0", "t-1"]);
-    eventually("rack c may stop", || fleet.succeeds("node safe-to-stop --rack c"));
+    eventually("rack c may stop", || {
+        fleet.succeeds("node safe-to-stop --rack c")
+    });
     fleet.fails(5, "node safe-to-stop n2 --rack c", "no live majority");
     fleet.fails(5, "node safe-to-stop --rack d", "no node is in rack d");
 
@@ -40,11 +44,17 @@ fn a_rack_is_lost_and_returns_without_stopping_a_log_or_needing_a_command() {
     }
     let risk_count = || scrape(&http)["cluster_rack_risk_logs"];
     if count == 4 {
-        eventually("all logs and the catalog are rebuilt", || risk_count() == 10.0);
+        eventually("all logs and the catalog are rebuilt", || {
+            risk_count() == 10.0
+        });
         let metrics = get(&http, "/metrics").1;
         assert!(metrics.contains(r#"ringwood_log_rack_risk{log="t-0",rack="a"} 1"#));
         let warning = "the loss of rack a would stop @catalog, a, t-0";
-        eventually("status warns", || fleet.json("status")["warnings"].to_string().contains(warning));
+        eventually("status warns", || {
+            fleet.json("status")["warnings"]
+                .to_string()
+                .contains(warning)
+        });
     }
 
     lost.iter().for_each(|name| fleet.serve(name, ""));
@@ -53,10 +63,17 @@ fn a_rack_is_lost_and_returns_without_stopping_a_log_or_needing_a_command() {
         let status = fleet.json("status");
         status["logs_at_rack_risk"] == json!([]) && status["operation"].is_null()
     });
-    assert_eq!(fleet.run("member history").contains("heal: repair racks"), count == 4);
+    assert_eq!(
+        fleet.run("member history").contains("heal: repair racks"),
+        count == 4
+    );
     load.finish(&fleet);
     assert_eq!(fleet.json("status")["logs_below_count"], json!([]));
-    assert!(fleet.members("size_bytes")[1].as_str().is_some_and(|it| it != "0"));
+    assert!(
+        fleet.members("size_bytes")[1]
+            .as_str()
+            .is_some_and(|it| it != "0")
+    );
 }
 
 #[test]
@@ -71,7 +88,10 @@ fn a_stopped_node_is_rebuilt_on_request_and_its_lost_log_holds_up_nothing() {
     fleet.fails(5, "member rebuild n3 --yes", "no other node can take");
     fleet.change("member add n4");
     let plan = fleet.change("member rebuild n3");
-    assert!(plan.contains("will stay on n3, for lack of a live majority"), "{plan}");
+    assert!(
+        plan.contains("will stay on n3, for lack of a live majority"),
+        "{plan}"
+    );
     assert_eq!(fleet.members("replicas"), [2, 2, 1, 1]);
     fleet.fails(5, "member remove n3 --yes", "ringwood log delete");
     fleet.kill("n1");

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use super::nodes::{Node, Want};
 use super::{Draft, Placer, Set};
+use crate::topology::CATALOG;
 
 /// A node's bytes may differ from its share by this part of it. Sizes change all the time.
 const TOLERANCE: f64 = 0.05;
@@ -32,7 +33,8 @@ struct Effect {
 enum Pass {
     /// Those that repair a rack, or relieve a disk.
     Repair,
-    /// Also those from nodes with more than their share, so that few nodes both give and take.
+    /// Also those from nodes with more than their share, so that few nodes both give and take. An
+    /// exchange must return a replica to a node that still has it.
     Surplus,
     Any,
 }
@@ -58,10 +60,11 @@ impl Placer<'_> {
         let mut search = Search::new(self, |_| true);
         while search.pass(Pass::Repair) {}
         while search.pass(Pass::Surplus) {}
+        while search.exchanges(Pass::Surplus) {}
         // Small logs even out the counts with fewer bytes.
         let logs = &search.placer.logs;
         (search.movable).sort_by_key(|at| (logs[*at].topic, logs[*at].weight));
-        while search.exchanges() | search.pass(Pass::Any) {}
+        while search.exchanges(Pass::Any) | search.pass(Pass::Any) {}
     }
 
     /// Moves only what repairs a rack or relieves a nearly full disk.
@@ -133,7 +136,7 @@ impl<'p, 'a> Search<'p, 'a> {
         let is_welcome = crowding < 0 || new.penalty == 0 && !is_short(new, log.size);
         let relieves = log.weight > 0 && self.is_relieved[from] && is_short(old, 0);
         let copied = |node| (log.size.cast_signed() + 1) * i64::from(!log.origin.contains(&node));
-        let is_counted = log.group != crate::topology::CATALOG;
+        let is_counted = log.group != CATALOG;
         (is_welcome && new.is_candidate && nodes.can_take(to, log)).then(|| Effect {
             crowding,
             shortage: -i64::from(relieves),
@@ -163,18 +166,20 @@ impl<'p, 'a> Search<'p, 'a> {
         }
     }
 
-    /// The best nodes for a replica in place of `from`.
+    /// The best nodes for a replica in place of `from`, and those that the draft has taken it from.
     fn targets(&self, want: Want<'_>, from: usize) -> Set {
-        let mut skipped = Set::from_slice(&[from]);
-        for _ in 0..if want.log.weight > 0 { TARGET_COUNT } else { 1 } {
-            let want = Want {
-                skipped: &skipped,
-                ..want
-            };
-            skipped.extend(self.placer.nodes.best(want));
+        let (log, mut found) = (want.log, Set::from_slice(&[from]));
+        let is_even = |at: &usize| self.unevenness(self.node(*at), self.node(*at).bytes) == 0;
+        for _ in 0..TARGET_COUNT {
+            let skipped = &found;
+            found.extend(self.placer.nodes.best(Want { skipped, ..want }));
+            if log.weight == 0 || found.iter().all(is_even) {
+                break;
+            }
         }
-        skipped.remove(0);
-        skipped
+        found.remove(0);
+        found.extend((log.origin.iter().copied()).filter(|it| !log.voters.contains(it)));
+        found
     }
 
     /// Returns whether it has moved anything.
@@ -210,8 +215,7 @@ impl<'p, 'a> Search<'p, 'a> {
         for &from in &log.voters {
             let others = log.without(from);
             let want = log.want(&others, log.voters.len());
-            let left = log.origin.iter().filter(|it| !log.voters.contains(it));
-            for &to in self.targets(want, from).iter().chain(left) {
+            for to in self.targets(want, from) {
                 let effect = self.effect(want, from, to);
                 let effect = effect.filter(|it| self.allows(pass, log, self.node(from), *it));
                 best = best
@@ -230,7 +234,7 @@ impl<'p, 'a> Search<'p, 'a> {
     }
 
     /// Exchanges replicas for smaller ones of the same topic, which evens out bytes and changes no count.
-    fn exchanges(&mut self) -> bool {
+    fn exchanges(&mut self, pass: Pass) -> bool {
         self.placer.focus_on(None);
         let key = |logs: &[Draft], at: usize| (logs[at].topic, logs[at].weight, at);
         let mut held: Holdings = vec![BTreeSet::new(); self.placer.nodes.all.len()];
@@ -242,7 +246,8 @@ impl<'p, 'a> Search<'p, 'a> {
         let mut has_moved = false;
         for turn in 0..self.movable.len() {
             let at = self.movable[turn];
-            if let Some((from, to, other)) = self.best_exchange(&self.placer.logs[at], &held) {
+            if let Some((from, to, other)) = self.best_exchange(pass, &self.placer.logs[at], &held)
+            {
                 for (at, from, to) in [(at, from, to), (other, to, from)] {
                     held[from].remove(&key(&self.placer.logs, at));
                     held[to].insert(key(&self.placer.logs, at));
@@ -254,7 +259,12 @@ impl<'p, 'a> Search<'p, 'a> {
         has_moved
     }
 
-    fn best_exchange(&self, log: &Draft, held: &Holdings) -> Option<(usize, usize, usize)> {
+    fn best_exchange(
+        &self,
+        pass: Pass,
+        log: &Draft,
+        held: &Holdings,
+    ) -> Option<(usize, usize, usize)> {
         let mut best = None;
         for &from in log.voters.iter().filter(|_| log.weight > 0) {
             let others = log.without(from);
@@ -281,7 +291,8 @@ impl<'p, 'a> Search<'p, 'a> {
                         &self.placer.logs[at],
                         self.bytes_effect(from, to, most - weight),
                     );
-                    if bytes >= 0 || other.voters.contains(&from) {
+                    let returns = log.origin.contains(&to) || other.origin.contains(&from);
+                    if bytes >= 0 || other.voters.contains(&from) || pass != Pass::Any && !returns {
                         continue;
                     }
                     let others = other.without(to);

@@ -23,7 +23,8 @@ use std::collections::BTreeMap;
 use smallvec::SmallVec;
 
 use self::nodes::{Node, Nodes, Want};
-use super::{Catalog, Health};
+use super::count::catalog_size;
+use super::{Catalog, Health, Racks};
 use crate::id::{GroupId, NodeId, ShardId};
 use crate::topology::{CATALOG, SPARED_FACTOR, topic_of};
 
@@ -171,6 +172,16 @@ impl<'a> Placer<'a> {
 
     pub(super) fn node_count(&self) -> usize {
         self.nodes.candidate_count
+    }
+
+    /// The number of the catalog's voters: three, if only so few can survive the loss of any rack.
+    pub(super) fn catalog_size(&self) -> usize {
+        let nodes = self.nodes.all.iter().filter(|it| it.is_candidate);
+        let racks = Racks::new(nodes.map(|it| (it.id, self.catalog.rack_of(it.id))));
+        match catalog_size(self.node_count()) {
+            size if !racks.can_spread(size) && racks.can_spread(3) => 3,
+            size => size,
+        }
     }
 
     /// The bytes that the draft and the moves under way copy to a node.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Planner;
 use crate::catalog::change::check_name;
-use crate::catalog::count::{catalog_size, odd_floor};
+use crate::catalog::count::odd_floor;
 use crate::catalog::place::Placer;
 use crate::catalog::{Check, Edit, NODE_COUNT_MAX, Refusal};
 use crate::id::{GroupId, NodeId};
@@ -309,7 +309,7 @@ impl Planner<'_> {
         placer: &mut Placer<'_>,
         preferred: Option<NodeId>,
     ) -> Result<(), Refusal> {
-        let wanted = catalog_size(placer.node_count());
+        let wanted = placer.catalog_size();
         let possible = placer.resized_within_room(CATALOG, wanted, preferred).len();
         let least = wanted.min(3).min(self.catalog.target_of(CATALOG).len());
         self.resize(placer, CATALOG, odd_floor(possible.max(least)), preferred)

@@ -132,7 +132,10 @@ impl Plan {
     fn set_tolerances(&mut self, health: &Health, racks: &Racks, logs: &[Placed<'_>]) {
         let weakest = |of: &dyn Fn(GroupId, &[NodeId]) -> usize| {
             let before = logs.iter().map(|it| of(it.0, it.2)).min().unwrap_or(0);
-            let after = logs.iter().map(|it| of(it.0, it.3)).min().unwrap_or(0);
+            let after = match logs.iter().all(|it| it.2 == it.3) {
+                true => before,
+                false => logs.iter().map(|it| of(it.0, it.3)).min().unwrap_or(0),
+            };
             Tolerance {
                 before,
                 during: before.min(after),

@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use super::{Planner, delay_millis};
-use crate::catalog::count::catalog_size;
 use crate::catalog::entry::Moves;
 use crate::catalog::place::Placer;
 use crate::catalog::{Catalog, Check, Edit, Health, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
-use crate::topology::CATALOG;
 
 /// Moves what can be moved from these nodes. Returns the logs that move, and those that stay.
 fn rebuild(
@@ -115,9 +113,15 @@ impl Planner<'_> {
         let running = self.catalog.running.as_ref()?;
         let planned = Placer::new(self.catalog, self.health, &[], &[]);
         let needs_dead = |group| planned.voters(group).iter().any(|it| dead.contains(it));
-        // An operation that copies to a dead node cannot end. An operator decides about their own.
-        let mut copies = self.catalog.copies().into_keys();
-        if running.automatic.is_some() && copies.any(|it| dead.contains(&it)) {
+        // An operation that copies to a dead node, or moves a lost log, cannot end. Operators cancel their own.
+        let is_lost = |it: &GroupId| {
+            self.health
+                .tolerance(*it, self.catalog.origin_of(*it))
+                .is_none()
+        };
+        let is_stuck = self.catalog.copies().keys().any(|it| dead.contains(it))
+            || running.active.keys().any(is_lost);
+        if running.automatic.is_some() && is_stuck {
             return Some(running.id);
         }
         let mut idle = self.catalog.clone();
@@ -133,14 +137,15 @@ impl Planner<'_> {
         let mut health = self.health.clone();
         health.down.extend(unsteady);
         let mut placer = Placer::new(self.catalog, &health, &[], &[]);
-        let before = placer.targets();
-        if catalog_size(placer.node_count()) > before[&CATALOG].len() {
-            // It fails if too few nodes are up, which must not hold up the logs.
+        // Two founders keep their two voters. A failure for lack of nodes must not hold up the logs.
+        if placer.catalog_size() >= 3 {
             let _ = self.resize_catalog(&mut placer, None);
         }
         self.grow_logs(&mut placer);
         self.plan.summary = "heal: add missing replicas".into();
-        if placer.targets() == before {
+        let grows =
+            |(group, to): (&GroupId, &Vec<NodeId>)| to.len() > self.catalog.target_of(*group).len();
+        if !placer.targets().iter().any(grows) {
             placer.repair();
             self.plan.summary = "heal: repair racks and relieve disks".into();
         }

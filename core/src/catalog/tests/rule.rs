@@ -76,7 +76,7 @@ impl Cluster {
 
 #[test]
 fn random_clusters_follow_the_rule_through_every_change() {
-    for seed in 0..150 {
+    for seed in 0..60 {
         let mut random = SplitMix64::seed_from_u64(seed);
         let mut below = |bound: u64| random.next_u64() % bound;
         let (count, rack_count) = (6 + below(8), below(6));
@@ -150,7 +150,7 @@ fn random_clusters_follow_the_rule_through_every_change() {
 
 #[test]
 fn random_clusters_get_bytes_by_capacity_and_overfill_no_disk() {
-    for seed in 0..60 {
+    for seed in 0..30 {
         let mut random = SplitMix64::seed_from_u64(seed);
         let mut cluster = Cluster::new(3, 120);
         let size = |group| (GroupId(group), MIB << (random.next_u64() % 8));

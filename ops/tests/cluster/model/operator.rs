@@ -414,8 +414,9 @@ impl<'a> Operator<'a> {
         self.cluster.fleet().await_health();
         let (name, is_dead) = (self.any_node(), self.rng.bool());
         let heals = self.rng.bool() && binary() == current();
-        self.world
-            .note(format_args!("replace {name}; dead: {is_dead}; heals: {heals}"));
+        self.world.note(format_args!(
+            "replace {name}; dead: {is_dead}; heals: {heals}"
+        ));
         self.cluster.fleet().register("n4", "");
         self.serve("n4");
         let fleet = self.cluster.fleet();

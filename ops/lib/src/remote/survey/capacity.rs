@@ -111,9 +111,13 @@ impl Capacity {
         for (name, voters, is_assigned) in [(CATALOG_NAME, &catalog, false)].into_iter().chain(logs)
         {
             let fatal = racks.fatal_to(voters);
+            // The catalog shrinks to three voters if that helps.
+            let count = voters
+                .len()
+                .min(if name == CATALOG_NAME { 3 } else { usize::MAX });
             let fix = match () {
                 () if fatal.is_empty() => continue,
-                () if !racks.can_spread(voters.len()) => {
+                () if !racks.can_spread(count) => {
                     "to survive that, a log needs 3 or 5 replicas, and enough nodes in three racks"
                 }
                 () if is_assigned => "reassign the replicas, which were placed by hand",
