@@ -32,6 +32,7 @@ mod offline;
 mod overload;
 mod plans;
 mod polled;
+mod racks;
 mod raw_clients;
 mod rebuild;
 mod recovery;
