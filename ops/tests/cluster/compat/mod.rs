@@ -24,7 +24,8 @@ pub(crate) fn release(version: &str) -> Option<String> {
     let test = std::thread::current().name().unwrap_or_default().to_owned();
     let module = test.split_once("::").map(|it| it.0);
     assert!(
-        version != NEWEST || module.is_none_or(|it| ["compat", "model", "released_api"].contains(&it)),
+        version != NEWEST
+            || module.is_none_or(|it| ["compat", "model", "released_api"].contains(&it)),
         "move {test} to compat: no other stage of .ci/run builds the newest release"
     );
     if let Err(error) = Ring::new(&RingOptions::default()) {
