@@ -155,7 +155,9 @@ impl Node {
             stream.push(chunk);
             while let Some(received) = stream.next_any().expect("valid frames") {
                 match &received {
-                    Received::V1(frame) => shard.step(now, Input::Frame { connection, frame }, effects),
+                    Received::V1(frame) => {
+                        shard.step(now, Input::Frame { connection, frame }, effects)
+                    }
                     Received::V2(message) => shard.step_v2(now, connection, message, effects),
                 }
             }
@@ -231,7 +233,9 @@ impl Cluster {
             }
             if !self.nodes.iter().any(Node::has_input) {
                 let deadlines = self.nodes.iter().map(|node| node.shard.deadline());
-                self.now = deadlines.fold(end, Nanos::min).max(self.now.after(Nanos(1)));
+                self.now = deadlines
+                    .fold(end, Nanos::min)
+                    .max(self.now.after(Nanos(1)));
             }
         }
     }
@@ -252,7 +256,11 @@ impl Cluster {
                     packer.push(frame.head, frame.payload, out);
                     continue;
                 }
-                Effect::Reply { connection: CLIENT, frame, .. } => {
+                Effect::Reply {
+                    connection: CLIENT,
+                    frame,
+                    ..
+                } => {
                     self.replies.push(frame.head);
                     self.committed_count += take_committed_count(&mut self.replies);
                     continue;
@@ -283,7 +291,8 @@ impl Cluster {
             };
             let mut head = BytesMut::new();
             write_append(&mut self.writer, &append, &self.payload, &mut head);
-            let payload = head.split_off(head.len() - self.payload.len().next_multiple_of(FRAME_ALIGN));
+            let payload =
+                head.split_off(head.len() - self.payload.len().next_multiple_of(FRAME_ALIGN));
             packer.push(head.freeze(), [payload.freeze()], &mut out);
         }
         packer.finish(&mut out);

@@ -88,14 +88,21 @@ fn report() {
 
 /// The instructions and the allocations in a profile.
 fn totals(profile: &str) -> [u64; 2] {
-    let first = |text: &str| text.split(' ').next().and_then(|it| it.parse().ok()).unwrap_or(0);
+    let first = |text: &str| {
+        text.split(' ')
+            .next()
+            .and_then(|it| it.parse().ok())
+            .unwrap_or(0)
+    };
     let (mut totals, mut caller, mut callee) = ([0; 2], "", "");
     for line in profile.lines() {
         match line.split_once(['=', ':']) {
             Some(("totals", count)) => totals[0] = first(count.trim()),
             Some(("fn", name)) => caller = name,
             Some(("cfn", name)) => callee = name,
-            Some(("calls", count)) if ALLOCATORS.contains(&callee) && !ALLOCATORS.contains(&caller) => {
+            Some(("calls", count))
+                if ALLOCATORS.contains(&callee) && !ALLOCATORS.contains(&caller) =>
+            {
                 totals[1] += first(count);
             }
             _ => {}

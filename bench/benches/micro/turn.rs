@@ -16,7 +16,8 @@ pub(crate) fn turns(criterion: &mut Criterion) {
             group.bench_function(id, |bencher| {
                 bencher.iter_custom(|round_count| {
                     let before = cluster.nodes[node].spent;
-                    (0..round_count).for_each(|_| cluster.append(append_count, Nanos::from_micros(500)));
+                    (0..round_count)
+                        .for_each(|_| cluster.append(append_count, Nanos::from_micros(500)));
                     cluster.nodes[node].spent - before
                 });
             });

@@ -160,7 +160,14 @@ impl Sealed {
             oldest_us: micros(self.since),
             newest_us: micros(self.parts[self.parts.len() - 1].until),
         };
-        rpc.send_with_payload(connection, &body, (&conditions, waited), claim, payload, effects);
+        rpc.send_with_payload(
+            connection,
+            &body,
+            (&conditions, waited),
+            claim,
+            payload,
+            effects,
+        );
         self.was_sent = true;
         self.current = Some(Attempt {
             connection,

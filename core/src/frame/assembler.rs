@@ -495,7 +495,10 @@ impl<C: AsRef<[u8]>> Assembler<C> {
 
     fn check_payload_padding(&self, header: &FrameHeader) -> Result<(), Refusal> {
         let size = header.payload_size as usize;
-        let padding = || self.held.view(self.payload_at(header) + size, padded(size) - size);
+        let padding = || {
+            self.held
+                .view(self.payload_at(header) + size, padded(size) - size)
+        };
         if size < padded(size) && !padding().chunks().all(is_zero) {
             return Err(Refusal::ReservedBits {
                 place: Reserved::PayloadPadding,
@@ -514,24 +517,23 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     }
 }
 
-
-    fn check_body(header: &FrameHeader, padded: &[u8]) -> Result<(), Refusal> {
-        let (body, padding) = padded.split_at(header.body_size as usize);
-        let (named, found) = (header.body_sum, crc32c(body));
-        if named != found {
-            return Err(Refusal::BodySum {
-                kind: header.kind,
-                named,
-                found,
-            });
-        }
-        if !is_zero(padding) {
-            return Err(Refusal::ReservedBits {
-                place: Reserved::BodyPadding,
-            });
-        }
-        Ok(())
+fn check_body(header: &FrameHeader, padded: &[u8]) -> Result<(), Refusal> {
+    let (body, padding) = padded.split_at(header.body_size as usize);
+    let (named, found) = (header.body_sum, crc32c(body));
+    if named != found {
+        return Err(Refusal::BodySum {
+            kind: header.kind,
+            named,
+            found,
+        });
     }
+    if !is_zero(padding) {
+        return Err(Refusal::ReservedBits {
+            place: Reserved::BodyPadding,
+        });
+    }
+    Ok(())
+}
 
 /// Padding is short, and a comparison with zeros is cheaper than a loop.
 fn is_zero(bytes: &[u8]) -> bool {

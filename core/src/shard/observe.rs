@@ -6,7 +6,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use super::common::{
-    Backpressure, Cause, Counters, Election, ElectionCause, Histogram, Part, ReadCacheUsage, Row, Timings,
+    Backpressure, Cause, Counters, Election, ElectionCause, Histogram, Part, ReadCacheUsage, Row,
+    Timings,
 };
 use super::input::Shortage;
 use super::status::replica_state;

@@ -63,7 +63,9 @@ impl Shard {
         self.finish_turn();
         let own = earliest([self.requests.deadline(), self.gathers_until]);
         self.cx.deadline = match self.replicas.groups.are_all_asleep() {
-            true => own.map_or(self.upkeep.short_until, |it| it.min(self.upkeep.short_until)),
+            true => own.map_or(self.upkeep.short_until, |it| {
+                it.min(self.upkeep.short_until)
+            }),
             false => self.cx.now,
         };
     }

@@ -88,7 +88,8 @@ impl Shard {
         let is_due = (self.upkeep.waits_since).is_some_and(|it| self.review_at(it) <= now);
         if is_due || durable >= self.upkeep.review_lsn || !self.may_defer() {
             self.upkeep.waits_since = None;
-            self.upkeep.review_lsn = Lsn(durable.0 + GROWTH_MIN.max(self.cx.shape.ring.file_size / FILE_PART));
+            self.upkeep.review_lsn =
+                Lsn(durable.0 + GROWTH_MIN.max(self.cx.shape.ring.file_size / FILE_PART));
             let mut cursor = Cursor::default();
             while let Some(slot) = self.replicas.groups.take_unreviewed(&mut cursor) {
                 self.recheck(slot);

@@ -19,7 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ringwood_core::shard::observe::Timings;
 use ringwood_core::archive::ArchivedPart;
 use ringwood_core::catalog::Catalog;
 #[doc(inline)]
@@ -35,6 +34,7 @@ pub use ringwood_core::catalog::{
     Overview, Plan, Refusal, Tolerance, Wait,
 };
 use ringwood_core::id::{GroupId, NodeId};
+use ringwood_core::shard::observe::Timings;
 use ringwood_core::topology::{Level, ReplicaSummary};
 
 use super::queue::Command;
@@ -315,7 +315,10 @@ impl Client {
     pub async fn timings(&self) -> BTreeMap<NodeId, Timings> {
         let (calls, cluster) = (&self.shared().calls, self.shared().cluster());
         let asks = cluster.nodes.iter().map(async |node| {
-            Some((node.id, calls.call_local(&node.address, Local::Timings).await?))
+            Some((
+                node.id,
+                calls.call_local(&node.address, Local::Timings).await?,
+            ))
         });
         join_all(asks).await.into_iter().flatten().collect()
     }

@@ -266,7 +266,10 @@ impl EventLoop {
             let sleep = self.sleep(now);
             self.ring.submit_and_wait(Some(sleep), &mut completions)?;
             // The ring lists a wake-up first.
-            if completions.first().is_some_and(|it| it.token == Token::WAKER) {
+            if completions
+                .first()
+                .is_some_and(|it| it.token == Token::WAKER)
+            {
                 self.queued = self.mesh.queued();
                 self.connections.poll_pipes(&mut self.ready_pipes);
             }
@@ -401,7 +404,10 @@ impl EventLoop {
         let job = Job::of(token);
         let is_for_appends = matches!(
             job,
-            Job::Receive(_) | Job::Send(_) | Job::LinkSend { .. } | Job::Write(Write::Journal { .. })
+            Job::Receive(_)
+                | Job::Send(_)
+                | Job::LinkSend { .. }
+                | Job::Write(Write::Journal { .. })
         );
         if !is_for_appends || result.is_err() {
             self.upkeep_at = Nanos(0);

@@ -122,7 +122,11 @@ impl Outbox {
         }
         self.sending_since = now;
         // A single frame gains nothing from a batch frame.
-        let is_single = self.slices.len() <= 2 && self.slices.front().is_some_and(|it| it.ends_frame == (self.slices.len() == 1));
+        let is_single = self.slices.len() <= 2
+            && self
+                .slices
+                .front()
+                .is_some_and(|it| it.ends_frame == (self.slices.len() == 1));
         let may_pack = self.may_pack && !is_single;
         while batch.len() < SEND_SLICE_COUNT_MAX {
             let Some(slice) = self.slices.front() else {

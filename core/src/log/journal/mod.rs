@@ -376,7 +376,10 @@ impl Journal {
         self.make_copy_room(&block.header)?;
         let run = self.arenas.current();
         let at = run.len();
-        block.bytes.chunks().for_each(|chunk| run.extend_from_slice(chunk));
+        block
+            .bytes
+            .chunks()
+            .for_each(|chunk| run.extend_from_slice(chunk));
         if let Err(error) = Block::check(&run[at..]) {
             run.truncate(at);
             return Some(Err(error));

@@ -160,7 +160,11 @@ impl Summary {
         header.write(bytes);
         put_u64(bytes, ITEM_HEADER_SIZE, self.lsn.0);
         put_u32(bytes, ITEM_HEADER_SIZE + 8, self.ends.len() as u32);
-        for (end, bytes) in self.ends.iter().zip(bytes[ENDS_AT..].as_chunks_mut::<END_SIZE>().0) {
+        for (end, bytes) in self
+            .ends
+            .iter()
+            .zip(bytes[ENDS_AT..].as_chunks_mut::<END_SIZE>().0)
+        {
             put_u32(bytes, 0, end.group.0);
             put_u32(bytes, 4, end.sum);
             put_u64(bytes, 8, end.first.0);

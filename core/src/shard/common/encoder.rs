@@ -47,7 +47,11 @@ impl Encoder {
     }
 
     /// Followers that are up to date get the same frame, which is encoded once.
-    pub(crate) fn append_entries(&mut self, body: AppendEntries, payload: InlineVec<Bytes>) -> Outgoing {
+    pub(crate) fn append_entries(
+        &mut self,
+        body: AppendEntries,
+        payload: InlineVec<Bytes>,
+    ) -> Outgoing {
         let key = (body, payload.iter().map(Bytes::len).sum());
         if let Some((_, head)) = self.last.as_ref().filter(|it| it.0 == key) {
             let head = head.clone();

@@ -249,7 +249,8 @@ impl Stages {
         let quorum = now.since(arrival.at.after(self.usual_turn));
         self.note(Stage::Quorum, quorum, arrival.record_count.into());
         // The acknowledgement takes another turn.
-        parts[Part::LeaderTurn as usize] += u64::from(arrival.unread_us) * 1_000 + self.usual_turn.0;
+        parts[Part::LeaderTurn as usize] +=
+            u64::from(arrival.unread_us) * 1_000 + self.usual_turn.0;
         Commit {
             at: now,
             arrival,
@@ -347,7 +348,11 @@ impl Stages {
         if !is_slow && now < self.report_at {
             return None;
         }
-        self.report_at = if is_slow { now } else { now.after(REPORT_INTERVAL) };
+        self.report_at = if is_slow {
+            now
+        } else {
+            now.after(REPORT_INTERVAL)
+        };
         let leaders = match self.writes.is_empty() && !is_slow {
             true => std::mem::take(&mut self.leaders),
             false => self.leaders.clone(),

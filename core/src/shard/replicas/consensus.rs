@@ -50,7 +50,8 @@ impl Replicas<'_> {
 
     fn call_raft(&mut self, slot: Slot, lsn: Lsn, call: impl FnOnce(&mut Raft, &mut Outbox)) {
         // Replication needs the peers' liveness only once per turn.
-        let is_repeat = self.replicas.groups.defers_waking() && self.replicas.groups[slot].is_dirty();
+        let is_repeat =
+            self.replicas.groups.defers_waking() && self.replicas.groups[slot].is_dirty();
         let group = &mut self.replicas.groups[slot];
         group.on_raft_called();
         let raft = group.raft_mut();
@@ -184,7 +185,9 @@ impl Replicas<'_> {
                     self.emit(slot, RaftEvent::TookOver(before));
                 }
             }
-            Output::SteppedDown { leader, .. } => self.emit(slot, RaftEvent::SteppedDown { leader }),
+            Output::SteppedDown { leader, .. } => {
+                self.emit(slot, RaftEvent::SteppedDown { leader })
+            }
             Output::Truncated { from } => {
                 self.replicas.groups[slot].on_truncated(from);
                 self.replicas.is_reclaim_due = true;

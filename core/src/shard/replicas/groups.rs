@@ -14,11 +14,11 @@ use std::sync::Arc;
 
 use super::beats::BeatSchedule;
 use super::group::Group;
-use crate::{IdMap, InlineVec};
 use crate::id::{GroupId, Lsn, Nanos, NodeId};
 use crate::raft::Configuration;
 use crate::raft::{Membership, Raft, Timeouts};
 use crate::shard::common::{Cursor, Slot, SlotMap, SlotQueue, SlotSet};
+use crate::{IdMap, InlineVec};
 
 /// The conditions under which a group sleeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -48,7 +48,9 @@ impl Replicas<'_> {
         let group = &mut self.replicas.groups[slot];
         group.propose(entry);
         group.on_journaled(entry.place.lsn);
-        self.cx.stages.on_proposed(entry.place.lsn, entry.record_count);
+        self.cx
+            .stages
+            .on_proposed(entry.place.lsn, entry.record_count);
     }
 
     /// Journals a configuration block, which the caller passes to Raft; `None` if the journal is full.

@@ -160,7 +160,9 @@ impl Replication<'_> {
             self.replicas.sizes.uncommitted += u64::from(entry.size);
             if let Supplier::Leader(leader) = claim.supplier {
                 self.replicas.intake.on_block(leader, entry.size);
-                self.cx.stages.on_copied(leader, entry.place.lsn, entry.record_count);
+                self.cx
+                    .stages
+                    .on_copied(leader, entry.place.lsn, entry.record_count);
             }
             entries.push(entry);
         }
