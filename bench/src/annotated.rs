@@ -1,10 +1,11 @@
-//! Adds hiccup and reader latencies to a report, because the released report types cannot gain
+//! Adds hiccups, reader latencies and causes to a report, because the released report types cannot gain
 //! fields.
 
 use std::fmt::{self, Display};
 
 use serde::Serialize;
 
+use crate::causes::Causes;
 use crate::hiccups::Hiccups;
 use crate::histogram::Summary;
 use crate::objective::ObjectiveReport;
@@ -26,6 +27,9 @@ pub struct Annotated<T> {
     /// The time from sending an append until a reader had its record.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub append_to_reader: Vec<Summary>,
+    /// Where the time went; `None` if the nodes timed too few appends.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub causes: Vec<Option<Causes>>,
 }
 
 impl<T> Annotated<T> {
@@ -35,6 +39,7 @@ impl<T> Annotated<T> {
             document,
             hiccups: Vec::new(),
             append_to_reader: Vec::new(),
+            causes: Vec::new(),
         }
     }
 
@@ -44,6 +49,7 @@ impl<T> Annotated<T> {
             document: convert(self.document),
             hiccups: self.hiccups,
             append_to_reader: self.append_to_reader,
+            causes: self.causes,
         }
     }
 
@@ -61,16 +67,19 @@ impl Annotated<Vec<Report>> {
         self.document.push(run.document);
         self.hiccups.extend(run.hiccups);
         self.append_to_reader.extend(run.append_to_reader);
+        self.causes.extend(run.causes);
     }
 
     /// Splits the list into its runs.
     pub fn into_runs(self) -> impl Iterator<Item = Annotated<Report>> {
         let mut hiccups = self.hiccups.into_iter();
         let mut readers = self.append_to_reader.into_iter();
+        let mut causes = self.causes.into_iter();
         self.document.into_iter().map(move |document| Annotated {
             document,
             hiccups: hiccups.next().into_iter().collect(),
             append_to_reader: readers.next().into_iter().collect(),
+            causes: causes.next().into_iter().collect(),
         })
     }
 }
@@ -78,7 +87,8 @@ impl Annotated<Vec<Report>> {
 impl Display for Annotated<Report> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rows = self.rows().map(|(name, _, row)| (name, row));
-        self.document.write_with(f, rows)
+        self.document
+            .write_with(f, rows, self.causes.iter().flatten().next())
     }
 }
 
@@ -94,6 +104,15 @@ impl<T: Series> Display for Annotated<T> {
             write_heading(f, first)?;
             for (name, run, row) in self.rows() {
                 write_row(f, &format!("{name} {run}"), row)?;
+            }
+        }
+        for (causes, run) in self.causes.iter().zip(1..) {
+            if let Some(causes) = causes {
+                let (all, slowest) = (causes.all.longest(), causes.slowest.longest());
+                writeln!(
+                    f,
+                    "run {run}, longest: {all}; in the slowest 1 %: {slowest}"
+                )?;
             }
         }
         self.document.fmt(f)

@@ -1,9 +1,9 @@
 //! Splits append latency into stages.
 //!
-//! Each shard samples one append at a time and times its stages at the leader and the followers.
+//! Each shard times the stages of the appends that it leads or follows.
 //! This module takes the difference between node statuses from before and after a run, and
-//! subtracts the stage means from the client's mean service time. The remainder is network and
-//! wake-up time.
+//! subtracts the stage means from the client's mean service time. The remainder includes waits in
+//! the client, which `causes` explains.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::histogram::Latencies;
 
-/// Minimum number of sampled appends for a stage's mean to be reported.
+/// Minimum number of appends for a stage's mean to be reported.
 const COUNT_MIN: u64 = 100;
 
 /// The leader's sequential stages. Its disk write runs in parallel with them.
@@ -30,7 +30,7 @@ const FOLLOWER: [Stage; 3] = [
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the field names include their units")]
 pub struct StageSpan {
-    /// Number of appends sampled in this stage.
+    /// Number of appends timed in this stage.
     pub count: u64,
     pub mean_us: f64,
     /// Percentiles cover the last 10 to 20 s, are accurate to 1/8, and come from the slowest node.
@@ -201,7 +201,7 @@ fn totals(report: &NodeReport, stage: Stage) -> StageTotals {
     })
 }
 
-fn tenth(value: f64) -> f64 {
+pub(crate) fn tenth(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }
 
@@ -210,7 +210,7 @@ impl fmt::Display for Breakdown {
         let quorum = &self.stages[Stage::Quorum.word()];
         writeln!(
             f,
-            "latency breakdown, mean us of {} appends sampled; longest: {}",
+            "latency breakdown, mean us of {} appends; longest: {}",
             quorum.count, self.longest
         )?;
         for part in self.parts() {

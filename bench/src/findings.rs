@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, from_value};
 
 use crate::annotated::Annotated;
+use crate::causes::{Causes, Split};
 use crate::comparison::Comparison;
 use crate::environment::Environment;
 use crate::floor_report::FloorReport;
@@ -105,6 +106,9 @@ impl Document {
         if let Some(list) = value.get("append_to_reader") {
             annotations.append_to_reader = fields(&schema, list.clone())?;
         }
+        if let Some(list) = value.get("causes") {
+            annotations.causes = fields(&schema, list.clone())?;
+        }
         let document = match schema.as_str() {
             "ringwood.floor/v1" => Self::Floor(fields(&schema, value)?),
             "ringwood.bench/v1" => Self::Run(fields(&schema, value)?),
@@ -151,9 +155,16 @@ pub(crate) struct RunWithFloor<'a> {
     pub(crate) floor: Option<&'a FloorReport>,
     pub(crate) hiccups: Option<&'a Hiccups>,
     pub(crate) append_to_reader: Option<&'a Summary>,
+    pub(crate) causes: Option<&'a Causes>,
 }
 
 impl RunWithFloor<'_> {
+    /// The parts of the mean latency.
+    pub(crate) fn split(self) -> Option<Split> {
+        let older = || self.run.breakdown.as_ref().map(Split::from);
+        self.causes.map(|it| it.all.clone()).or_else(older)
+    }
+
     pub(crate) fn p50_ratio(self) -> Option<f64> {
         Some(self.run.response.p50_us? / self.floor?.floor_us)
     }
@@ -278,6 +289,7 @@ impl Findings {
                 floor,
                 hiccups: annotated.hiccups.first(),
                 append_to_reader: annotated.append_to_reader.first(),
+                causes: annotated.causes.iter().flatten().next(),
             };
             let is_equal = |load: &&mut Load<'_>| {
                 let first = load.runs[0].run;
@@ -454,6 +466,9 @@ pub(crate) mod tests {
             run.cautions = vec![text.into()];
             let mut run = Annotated::new(Document::Run(Box::new(run)));
             run.hiccups.push(crate::hiccups::tests::sample());
+            let mut causes = crate::causes::tests::sample();
+            causes.all.parts[0].node = Some(text.into());
+            run.causes.push((mode == OPEN).then_some(causes));
             findings.add_annotated(run);
         }
         let at = |rate| Report {

@@ -9,7 +9,7 @@
 //! | `histogram`, `tally`, `intervals` | recording results |
 //! | `hiccups`, `annotated` | host stalls, reported with a run |
 //! | `floor`, `witness`, `writer` | the latency floor, and a disk probe |
-//! | `breakdown` | append latency by stage |
+//! | `causes`, `breakdown` | append latency by cause and node, and by stage |
 //! | `report`, `text`, `floor_report`, `environment` | text and JSON reports |
 //! | `repeats`, `sweep`, `objective`, `runs` | repeated runs, rate sweeps and SLO searches |
 //! | `difference` | whether two saved results differ |
@@ -20,6 +20,7 @@
 
 pub mod annotated;
 pub mod breakdown;
+pub mod causes;
 pub mod comparison;
 #[doc(hidden)]
 pub mod control;

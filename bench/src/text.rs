@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::causes::Causes;
 use crate::histogram::Summary;
 use crate::reading::Reading;
 use crate::report::{KAFKA_DURABILITY, LEADERS_UNKNOWN, Report};
@@ -70,7 +71,7 @@ impl Report {
 impl fmt::Display for Report {
     /// Percentiles with too few samples are shown as n/a.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.write_with(f, std::iter::empty())
+        self.write_with(f, std::iter::empty(), None)
     }
 }
 
@@ -80,6 +81,7 @@ impl Report {
         &'a self,
         f: &mut fmt::Formatter<'_>,
         rows: impl Iterator<Item = (&'a str, &'a Summary)>,
+        causes: Option<&Causes>,
     ) -> fmt::Result {
         writeln!(f, "{}", self.load())?;
         writeln!(
@@ -111,8 +113,10 @@ impl Report {
             true => writeln!(f)?,
             false => writeln!(f, "; {} leader changes", self.leader_changes)?,
         }
-        if let Some(breakdown) = &self.breakdown {
-            writeln!(f, "{breakdown}")?;
+        match (causes, &self.breakdown) {
+            (Some(causes), _) => writeln!(f, "{causes}")?,
+            (None, Some(breakdown)) => writeln!(f, "{breakdown}")?,
+            (None, None) => {}
         }
         if let Some(readers) = &self.readers {
             writeln!(f, "{readers}")?;

@@ -110,6 +110,8 @@ tests:
       - { series: 'ringwood_append_duration_seconds_bucket{job="ringwood",instance="bad",le="0.25"}', values: 0+100x20 }
       - { series: 'ringwood_append_duration_seconds_bucket{job="ringwood",instance="good",le="+Inf"}', values: 0+100x20 }
       - { series: 'ringwood_append_duration_seconds_bucket{job="ringwood",instance="bad",le="+Inf"}', values: 0+100x20 }
+      - { series: 'ringwood_append_slow_seconds_total{job="ringwood",instance="good"}', values: 0+0.1x20 }
+      - { series: 'ringwood_append_slow_seconds_total{job="ringwood",instance="refusing"}', values: 0+6x20 }
     alert_rule_test:
       - eval_time: 20m
         alertname: RingwoodSlowAppends
@@ -117,7 +119,11 @@ tests:
           - exp_labels: { severity: warning, job: ringwood, instance: bad }
             exp_annotations:
               summary: "Appends on bad take over 100 ms at p99."
-              description: "'ringwood check perf' names the slowest stage."
+              description: "'ringwood check perf' names the cause and the node."
+          - exp_labels: { severity: warning, job: ringwood, instance: refusing }
+            exp_annotations:
+              summary: "Appends on refusing take over 100 ms at p99."
+              description: "'ringwood check perf' names the cause and the node."
   - interval: 1m
     input_series:
       - { series: 'ringwood_peer_lag_bytes{job="ringwood",instance="good",peer="n2"}', values: 4096+0x20 }

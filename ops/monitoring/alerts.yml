@@ -59,12 +59,15 @@ groups:
           summary: "{{ $labels.instance }} keeps winning unplanned elections."
           description: "Look for packet loss, a starved CPU or a node that restarts. The console shows each cause."
       - alert: RingwoodSlowAppends
-        expr: histogram_quantile(0.99, rate(ringwood_append_duration_seconds_bucket[5m])) > 0.1
+        # The second part also counts appends that were refused or never acknowledged.
+        expr: >-
+          histogram_quantile(0.99, rate(ringwood_append_duration_seconds_bucket[5m])) > 0.1
+          or rate(ringwood_append_slow_seconds_total[5m]) > 0.01
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "Appends on {{ $labels.instance }} take over 100 ms at p99."
-          description: "'ringwood check perf' names the slowest stage."
+          description: "'ringwood check perf' names the cause and the node."
       - alert: RingwoodReplicationLag
         expr: ringwood_peer_lag_bytes > 64 * 1024 * 1024
         for: 10m

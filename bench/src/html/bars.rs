@@ -4,12 +4,12 @@
 use std::fmt::{self, Display};
 
 use super::escape::Text;
-use crate::breakdown::Breakdown;
+use crate::causes::Split;
 use crate::floor_report::FloorReport;
 use crate::rounding::latency;
 
 /// Minimum width of a segment that gets a label, in percent of the chart's width.
-const LABEL_PERCENT_MIN: f64 = 11.0;
+const LABEL_PERCENT_MIN: f64 = 16.0;
 
 /// A chart of horizontal bars.
 pub(super) struct Bars {
@@ -33,7 +33,7 @@ pub(super) struct Bar {
 }
 
 struct Segment {
-    name: &'static str,
+    name: String,
     us: f64,
     spent_on: SpentOn,
 }
@@ -43,6 +43,7 @@ enum SpentOn {
     Wire,
     Disk,
     Program,
+    Other,
 }
 
 impl SpentOn {
@@ -51,35 +52,34 @@ impl SpentOn {
             Self::Wire => "wire",
             Self::Disk => "disk",
             Self::Program => "program",
+            Self::Other => "other",
         }
     }
 }
 
 impl Bar {
-    /// The bar of a latency breakdown. The `quorum` stage is replaced by its parts.
-    pub(super) fn of_append(name: &str, breakdown: &Breakdown) -> Self {
-        let parts = breakdown.parts().into_iter();
-        let segments = parts
-            .filter(|part| part.name != "quorum")
-            .map(|part| Segment {
-                name: part.name,
-                us: part.us,
-                spent_on: match part.name {
-                    name if name.ends_with("_wire") => SpentOn::Wire,
-                    name if name.ends_with("_disk") => SpentOn::Disk,
-                    _ => SpentOn::Program,
-                },
-            });
+    pub(super) fn of_append(name: &str, split: &Split) -> Self {
+        let segments = split.parts.iter().map(|cause| Segment {
+            name: cause.to_string(),
+            us: cause.us,
+            spent_on: match cause.part.as_str() {
+                part if part.ends_with("_wire") => SpentOn::Wire,
+                part if part.ends_with("_disk") => SpentOn::Disk,
+                part if part.ends_with("_turn") || part.starts_with("client") => SpentOn::Program,
+                "acknowledge" | "follower_answer" => SpentOn::Program,
+                _ => SpentOn::Other,
+            },
+        });
         Self {
-            name: format!("{name}, mean {}", latency(breakdown.service_us)),
+            name: format!("{name}, mean {}", latency(split.mean_us)),
             segments: segments.collect(),
         }
     }
 
     /// The bar of the floor, with its parts in the order in which an append passes through them.
     pub(super) fn of_floor(floor: &FloorReport) -> Self {
-        let round_trip = |name| Segment {
-            name,
+        let round_trip = |name: &str| Segment {
+            name: name.into(),
             us: floor.round_trip.p50_us,
             spent_on: SpentOn::Wire,
         };
@@ -89,7 +89,7 @@ impl Bar {
                 round_trip("client to leader"),
                 round_trip("leader to follower"),
                 Segment {
-                    name: "durable write",
+                    name: "durable write".into(),
                     us: floor.three_writers.p50_us,
                     spent_on: SpentOn::Disk,
                 },
@@ -107,7 +107,12 @@ impl Display for Bars {
         let longest_us = self.bars.iter().map(Bar::us).fold(0.0, f64::max);
         writeln!(f, "<figure class=\"bars\">")?;
         write!(f, "<figcaption>Time spent in:")?;
-        for spent_on in [SpentOn::Wire, SpentOn::Disk, SpentOn::Program] {
+        for spent_on in [
+            SpentOn::Wire,
+            SpentOn::Disk,
+            SpentOn::Program,
+            SpentOn::Other,
+        ] {
             let word = spent_on.word();
             write!(f, " <span class=\"key {word}\">{word}</span>")?;
         }
@@ -121,7 +126,7 @@ impl Display for Bars {
             let mut from = 0.0;
             for Segment { name, us, spent_on } in &bar.segments {
                 let width = us / whole_us.max(f64::MIN_POSITIVE) * 100.0;
-                let class = spent_on.word();
+                let (class, name) = (spent_on.word(), Text(name));
                 write!(
                     f,
                     "<rect class=\"{class}\" x=\"{from:.2}%\" width=\"{width:.2}%\" height=\"100%\">\

@@ -7,7 +7,7 @@ use super::bars::{Bar, Bars, Scale};
 use super::escape::Text;
 use super::plot::{Curve, LineStyle, Plot, XAxis};
 use super::table::{Cell, Row, Table};
-use crate::breakdown::{Breakdown, Part};
+use crate::causes::{self, Split};
 use crate::findings::{Load, RunWithFloor};
 use crate::histogram::{BEYOND_COUNT_MIN, Quantile, Summary};
 use crate::intervals::Interval;
@@ -20,8 +20,9 @@ pub(super) fn write_floor_comparison(
     loads: &[Load<'_>],
 ) -> fmt::Result {
     for load in loads {
-        let RunWithFloor { run, floor, .. } = load.median_run();
-        let Some(floor) = floor else { continue };
+        let Some(floor) = load.median_run().floor else {
+            continue;
+        };
         writeln!(
             f,
             "<h2>Single-append latency against the floor</h2>\n\
@@ -29,8 +30,8 @@ pub(super) fn write_floor_comparison(
              durable append: a round trip from client to leader, one from leader to follower, \
              and one of three concurrent disk writes.</p>"
         )?;
-        let append = run.breakdown.as_ref();
-        let append = append.map(|breakdown| Bar::of_append(&load.label(), breakdown));
+        let append = load.median_run().split();
+        let append = append.map(|split| Bar::of_append(&load.label(), &split));
         let bars = append.into_iter().chain([Bar::of_floor(floor)]);
         let bars = Bars {
             scale: Scale::Absolute,
@@ -239,44 +240,40 @@ fn over_time(load: &Load<'_>) -> Plot {
 
 /// Writes the latency breakdown of each load, as bars and as a table.
 pub(super) fn write_breakdowns(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fmt::Result {
-    let labelled = loads.iter().filter_map(|load| {
-        let breakdown = load.median_run().run.breakdown.as_ref()?;
-        Some((load.label(), breakdown))
+    let labelled = loads.iter().flat_map(|load| {
+        let (run, name) = (load.median_run(), load.label());
+        let slowest = (run.causes).map(|it| (format!("{name}, slowest 1 %"), it.slowest.clone()));
+        run.split().map(|it| (name, it)).into_iter().chain(slowest)
     });
-    let (names, breakdowns): (Vec<String>, Vec<&Breakdown>) = labelled.unzip();
-    let parts: Vec<Vec<Part>> = breakdowns
-        .iter()
-        .map(|breakdown| breakdown.parts())
-        .collect();
-    let Some(first) = parts.first() else {
+    let (names, splits): (Vec<String>, Vec<Split>) = labelled.unzip();
+    if splits.is_empty() {
         return Ok(());
-    };
-    let row = |(at, part): (usize, &Part)| Row {
-        // Indent with an em space, because browsers collapse ordinary spaces.
-        name: format!("{}{}", "\u{2003}".repeat(part.depth), part.name),
-        cells: (parts.iter())
-            .map(|parts| {
+    }
+    let row = |name: String| Row {
+        cells: (splits.iter())
+            .map(|split| {
+                let us = split.us_of(&name);
                 Cell::Text(format!(
                     "{} ({:.0} %)",
-                    rounding::figure(parts[at].us),
-                    parts[at].percent
+                    rounding::figure(us),
+                    split.percent(us)
                 ))
             })
             .collect(),
+        name,
     };
-    let bars = names.iter().zip(&breakdowns);
+    let bars = names.iter().zip(&splits);
     let bars = Bars {
         scale: Scale::Relative,
-        bars: bars
-            .map(|(name, breakdown)| Bar::of_append(name, breakdown))
-            .collect(),
+        bars: bars.map(|(name, it)| Bar::of_append(name, it)).collect(),
     };
-    let caption = "Mean time per stage of sampled appends (us), and share of the total";
+    let caption = "Mean time per part (us), and share of the total";
     let head = ["part"].into_iter().chain(names.iter().map(String::as_str));
-    let table = Table::new(caption, head, first.iter().enumerate().map(row));
+    let rows = causes::labels(splits.iter()).into_iter().map(row);
+    let table = Table::new(caption, head, rows);
     write!(
         f,
         "<h2>Latency breakdown</h2>\n<p class=\"note\">A turn is one pass of a node's event loop. \
-         Quorum is the wait until a majority has the append on disk.</p>\n{bars}{table}"
+         A part names the node that the appends waited for.</p>\n{bars}{table}"
     )
 }

@@ -76,6 +76,7 @@ fn the_page_has_every_section_and_no_external_resources() {
             "Environment and commands",
         ]
     );
+    assert!(page.contains("slowest 1 %") && page.contains("<title>peer_and_wire (3) 19800.0 us"));
     let plots = plots(&elements);
     let over: Vec<_> = plots.iter().map(|plot| &plot["x_axis"]).collect();
     assert_eq!(over, ["percent", "rate", "seconds", "seconds"]);

@@ -65,7 +65,7 @@ const BENCH: &[&str] = &[
     "target",
     "failover stamp",
     "workload",
-    "floor_report in_flight",
+    "causes floor_report in_flight",
     "breakdown comparison floor gossip hiccups relay tally witness",
     "intervals writer",
     "environment histogram offer payload reading rounding schedule wait",

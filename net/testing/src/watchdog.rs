@@ -1,7 +1,8 @@
-//! Ends the test program when a test hangs, which the standard harness does not do.
+//! Ends the test program when a test hangs, which the standard harness does not do. Also prints a panic at once.
 
 use std::cell::RefCell;
 use std::io::Write;
+use std::sync::Once;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ thread_local! {
 
 /// Starts or restarts the calling test's time limit.
 pub(crate) fn watch() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(print_panics);
     let seconds = std::env::var("RINGWOOD_TEST_SECONDS").map_or(SECONDS, |it| it.parse().unwrap());
     let test = std::thread::current().name().unwrap_or("a test").to_owned();
     let (running, ended) = channel();
@@ -29,6 +32,16 @@ pub(crate) fn watch() {
             std::process::exit(101);
         }
     });
+}
+
+/// The harness prints failures only at its end, and an excerpt of a long output may lack that part.
+fn print_panics() {
+    let usual = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let test = std::thread::current().name().unwrap_or("a test").to_owned();
+        let _ = writeln!(std::io::stderr(), "{test} {:.1000}", panic.to_string());
+        usual(panic);
+    }));
 }
 
 fn kill_children() {

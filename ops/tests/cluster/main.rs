@@ -6,6 +6,7 @@ mod appends;
 mod backup;
 mod bench;
 mod catalog_limits;
+mod causes;
 mod clients;
 mod clocks;
 mod compaction;

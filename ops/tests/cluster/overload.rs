@@ -57,7 +57,10 @@ fn a_node_with_the_least_memory_slows_its_producers_and_reports_that() {
     eventually("status shows the backpressure", || {
         let report = fleet.json("bench --closed --concurrency 1024 --logs 500 --payload 32KiB --warmup 0s --duration 2s");
         assert_eq!(report["errors"], 0);
-        fleet.run("status").contains("n1 slows producers")
+        let causes = report["causes"][0]["all"]["parts"].as_array().cloned();
+        let is_named =
+            (causes.iter().flatten()).any(|it| it["part"] == "backpressure" && it["node"] == "n1");
+        is_named && fleet.run("status").contains("n1 slows producers")
     });
     let status = fleet.json("status");
     assert!(status["nodes"][0]["backpressure"]["own_segments"]["appends"].as_u64() > Some(0));

@@ -23,7 +23,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use ringwood_bench::annotated::Annotated;
-use ringwood_bench::breakdown::Breakdown;
+use ringwood_bench::causes::Causes;
 use ringwood_bench::control::Control;
 use ringwood_bench::environment::{Environment, command_line};
 use ringwood_bench::floor::{self, FloorError, FloorOptions};
@@ -64,6 +64,9 @@ pub(super) const DURATION_MAX: Duration = Duration::from_secs(86_400);
 
 /// How long a step of a search may take, unless --duration is longer.
 const STEP_DURATION_MAX: Duration = Duration::from_secs(60);
+
+/// A run does not wait longer for a leader, to time the round trip.
+const ROUND_TRIP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Added to the append timeout when waiting for the last outcomes.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
@@ -501,6 +504,10 @@ impl<'a> Bench<'a> {
             )),
             None => None,
         };
+        let round_trip = tokio::select! {
+            round_trip = self.target.round_trip(&self.args.log[0]) => round_trip,
+            () = self.sleep(ROUND_TRIP_TIMEOUT) => None,
+        };
         let readers = self.target.start_readers(self.args, self.global).await?;
         let window = Window::new(clock::now(), plan.warmup, plan.duration);
         if let Some(readers) = &readers {
@@ -510,7 +517,7 @@ impl<'a> Bench<'a> {
         let started = SystemTime::now();
         let warm = async {
             self.sleep(plan.warmup).await;
-            let before = (self.target.status().await, self.target.epochs().await);
+            let before = (self.target.snapshot().await, self.target.epochs().await);
             // At a low rate, the last append comes well before the end of the readers' window.
             let rest = window.until.since(clock::now());
             self.sleep(Duration::from_nanos(rest.0)).await;
@@ -534,15 +541,17 @@ impl<'a> Bench<'a> {
             let written = write_log(file, intervals, started + plan.warmup);
             written.map_err(|error| log_failure(path, &error))?;
         }
-        let after = self.target.status().await;
-        let breakdown = Breakdown::new(&before, &after, Some(&measured.tally.service));
+        let after = self.target.snapshot().await;
+        let causes = Causes::new(&before, &after, Some(&measured.tally), round_trip);
+        let breakdown = Causes::breakdown(causes.as_ref(), &before, &after, Some(&measured.tally));
         let environment = self.environment.clone();
         let logs = &self.args.log;
         let report = Report::new(plan, logs, &measured, self.command.clone(), environment)
             .with_breakdown(breakdown);
         let mut report = Annotated::new(report);
-        if let Target::Kafka(target) = &self.target {
-            target.complete(&mut report.document, epochs).await;
+        match &self.target {
+            Target::Native(..) => report.causes.push(causes),
+            Target::Kafka(target) => target.complete(&mut report.document, epochs).await,
         }
         report.hiccups.push(hiccups);
         if let Some((reading, delivery)) = reading {

@@ -2,13 +2,15 @@
 
 use std::io;
 
+use ringwood_bench::causes::{self, Snapshot};
 use ringwood_bench::control::Control;
 use ringwood_bench::kafka::{Batching, Cluster, KafkaTarget, Partition, Prepared, Shape};
 use ringwood_bench::readers::{Readers, StartError};
 use ringwood_bench::target::ClusterTarget;
 use ringwood_bench::workload::{Measured, Plan};
+use ringwood_core::id::Nanos;
 use ringwood_net::client::admin::LogOptions;
-use ringwood_net::client::{AppendError, Client, NodeReport};
+use ringwood_net::client::{AppendError, Client};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
 use ringwood_ops::cli::output;
@@ -98,10 +100,17 @@ impl Target {
     }
 
     /// Kafka brokers report no stages.
-    pub(super) async fn status(&self) -> Vec<NodeReport> {
+    pub(super) async fn snapshot(&self) -> Snapshot {
         match self {
-            Self::Native(target, _) => target.status().await,
-            Self::Kafka(_) => Vec::new(),
+            Self::Native(_, client) => Snapshot::take(client).await,
+            Self::Kafka(_) => Snapshot::default(),
+        }
+    }
+
+    pub(super) async fn round_trip(&self, log: &str) -> Option<Nanos> {
+        match self {
+            Self::Native(_, client) => causes::round_trip(client, log).await,
+            Self::Kafka(_) => None,
         }
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ringwood_bench::breakdown::{Breakdown, StageSpan};
+use ringwood_bench::causes::Split;
 use ringwood_bench::objective::Objective;
 use ringwood_bench::report::Report as Run;
 use ringwood_core::frame::code::Stage;
@@ -24,7 +25,7 @@ const TURN_SLOW_US: f64 = 2_000.0;
 /// Warning threshold for replica lag.
 const LAG_SIZE_MAX: u64 = 1 << 20;
 
-const TOO_FEW_SAMPLES: &str = "not enough replicated appends were sampled";
+const TOO_FEW_SAMPLES: &str = "not enough replicated appends were timed";
 
 pub(super) fn cluster(survey: &Survey) -> Finding {
     let found = Finding::ok(
@@ -49,7 +50,7 @@ pub(super) fn cluster(survey: &Survey) -> Finding {
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
     pub(super) node: String,
-    /// Durable write latency of the sampled appends.
+    /// Durable write latency.
     pub(super) write: StageSpan,
     /// The storage calibration that the node reported at startup.
     pub(super) at_start: String,
@@ -60,7 +61,7 @@ pub(super) fn disk(disks: &[Disk]) -> Finding {
     let (Some(fastest), Some(slowest)) =
         (disks.iter().min_by(by_write), disks.iter().max_by(by_write))
     else {
-        return Finding::ok("disk", "not enough writes were sampled");
+        return Finding::ok("disk", "not enough writes were timed");
     };
     let word = |disk: &Disk| format!("{} {}", disk.node, us(disk.write.mean_us));
     let cells: Vec<String> = disks.iter().map(word).collect();
@@ -165,35 +166,41 @@ pub(super) fn replication(survey: &Survey, breakdown: Option<&Breakdown>) -> Fin
     }
 }
 
-/// The slowest stage of an append, with advice.
-pub(super) fn bottleneck(breakdown: Option<&Breakdown>) -> Finding {
-    let Some(breakdown) = breakdown else {
-        return Finding::ok("bottleneck", TOO_FEW_SAMPLES);
+/// The longest part of some appends' latency, with advice.
+pub(super) fn bottleneck(check: &'static str, split: Option<&Split>) -> Finding {
+    let Some(split) = split else {
+        return Finding::ok(check, TOO_FEW_SAMPLES);
     };
-    let Breakdown {
-        longest,
-        longest_us,
-        service_us,
-        ..
-    } = breakdown;
-    let share = longest_us / service_us.max(f64::MIN_POSITIVE) * 100.0;
+    let longest = split.longest();
+    let node = longest.node.map(|node| format!(", waiting for {node}"));
     Finding::ok(
-        "bottleneck",
+        check,
         format!(
-            "{longest}: {} of {}, {share:.0} %; to reduce it, {}",
-            us(*longest_us),
-            us(*service_us),
-            advice(longest)
+            "{}: {} of {}, {:.0} %{}; to reduce it, {}",
+            longest.part,
+            us(longest.us),
+            us(split.mean_us),
+            split.percent(longest.us),
+            node.unwrap_or_default(),
+            advice(&longest.part)
         ),
     )
 }
 
-/// How to speed up a stage.
+/// How to shorten a part.
 fn advice(part: &str) -> &'static str {
     match part {
+        "client_late" => "give the client an idle CPU",
         "client_and_wire" => "run clients closer to the leader, on idle CPUs",
-        "peer_and_wire" => "place nodes closer together, on idle CPUs",
-        "follower_disk" => "use dedicated disks with power-loss protection",
+        "queued" => "lower the rate, or spread the load over more logs",
+        "backpressure" => "lower the rate; 'ringwood status' names the cause of the backpressure",
+        "peer_and_wire" | "quorum" => {
+            "check the links between the nodes, and that their processes get CPU time"
+        }
+        "leader_disk" | "follower_disk" => "use dedicated disks with power-loss protection",
+        "unexplained" => {
+            "look for pauses of the client and for leader changes; 'ringwood bench' shows both"
+        }
         _ => "give each node dedicated cores, and check its host with 'ringwood doctor'",
     }
 }
@@ -333,9 +340,14 @@ mod tests {
     fn the_slowest_stage_comes_with_advice() {
         assert_eq!(processor(Some(&breakdown(30.0))).state, State::Ok);
         assert_eq!(processor(Some(&breakdown(2_100.0))).state, State::Warn);
-        let found = bottleneck(Some(&breakdown(30.0))).finding;
-        let beginning = "follower_disk: 700us of 1.40ms, 50 %; to reduce it, use dedicated disks";
+        let found = serde_json::json!({"mean_us": 1_400, "parts": [
+            {"part": "client_and_wire", "us": 600},
+            {"part": "follower_disk", "node": "n2", "us": 700},
+            {"part": "follower_disk", "node": "n3", "us": 100},
+        ]});
+        let found = bottleneck("slowest", Some(&serde_json::from_value(found).unwrap())).finding;
+        let beginning = "follower_disk: 800us of 1.40ms, 57 %, waiting for n2; to reduce it, use dedicated disks";
         assert!(found.starts_with(beginning), "{found}");
-        assert_eq!(bottleneck(None).finding, TOO_FEW_SAMPLES);
+        assert_eq!(bottleneck("bottleneck", None).finding, TOO_FEW_SAMPLES);
     }
 }

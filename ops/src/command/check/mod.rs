@@ -7,8 +7,9 @@ use std::slice;
 use std::time::Duration;
 
 use ringwood_bench::breakdown::{Breakdown, StageSpan};
+use ringwood_bench::causes::{self, Causes, Snapshot, Split};
 use ringwood_bench::environment::{Environment, command_line};
-use ringwood_bench::histogram::{Latencies, Share};
+use ringwood_bench::histogram::Share;
 use ringwood_bench::objective::Objective;
 use ringwood_bench::payload::Payload;
 use ringwood_bench::report::Report as Run;
@@ -18,7 +19,6 @@ use ringwood_bench::workload::{Measured, Mode, Plan};
 use ringwood_core::frame::code::Stage;
 use ringwood_core::id::Nanos;
 use ringwood_net::client::{Client, FetchError, NodeReport, ReadMode};
-use ringwood_net::clock;
 use ringwood_net::ring::SpinMode;
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::finding::{self, Finding, State};
@@ -44,9 +44,6 @@ const APPEND_MIN: Duration = Duration::from_secs(2);
 /// How long existing traffic is observed.
 const WATCH: Duration = Duration::from_secs(5);
 
-/// Round trips to the leader that are timed.
-const ROUND_TRIP_COUNT: usize = 200;
-
 /// Check a running cluster
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -62,7 +59,8 @@ enum Subcommand {
 /// Measure append latency and find the bottleneck
 ///
 /// Appends 256 B test records until there are enough samples for p99 (11 s by default), then splits
-/// the latency into disk, network and CPU time. Each problem is listed with a cause and a fix.
+/// the latency into disk, network and CPU time: for all appends (bottleneck), and for the slowest
+/// 1 % (slowest). Each problem is listed with a cause and a fix.
 ///
 /// Test records go to the log named by --log, or else to log-0 if it is empty. A log that was empty
 /// is trimmed afterwards. Without a log to use, the check only observes existing traffic for 5 s,
@@ -103,8 +101,10 @@ struct Report {
     /// The worst of all findings: "ok", "warn" or "bad".
     state: State,
     findings: Vec<Finding>,
-    /// Latency by stage; null if too few appends were sampled.
+    /// Latency by stage; null if too few appends were timed.
     breakdown: Option<Breakdown>,
+    /// Latency by cause and node; null in the same case.
+    causes: Option<Causes>,
     /// The test load; null if nothing was appended.
     run: Option<Run>,
 }
@@ -138,8 +138,10 @@ async fn check(
     let environment = Environment::look();
     let client = connect::open(global).await?;
     *test_log = TestLog::choose(&client, args).await?;
-    let client_rtt = round_trip(&client).await;
-    let before = client.status().await;
+    let first_log = client.cluster().logs.first().map(|it| it.name.clone());
+    let log = test_log.as_ref().map(|it| it.log.clone()).or(first_log);
+    let client_rtt = causes::round_trip(&client, &log.unwrap_or_default()).await;
+    let before = Snapshot::take(&client).await;
     let load = match test_log {
         Some(test_log) => Some(test_log.append(&client, args, global).await?),
         None => {
@@ -147,10 +149,11 @@ async fn check(
             None
         }
     };
-    let after = client.status().await;
-    let service = load.as_ref().map(|(_, measured)| &measured.tally.service);
-    let breakdown = Breakdown::new(&before, &after, service);
-    let disks = after.iter().filter_map(|node| disk(&before, node));
+    let after = Snapshot::take(&client).await;
+    let tally = load.as_ref().map(|(_, measured)| &measured.tally);
+    let causes = Causes::new(&before, &after, tally, client_rtt);
+    let breakdown = Causes::breakdown(causes.as_ref(), &before, &after, tally);
+    let disks = (after.statuses.iter()).filter_map(|node| disk(&before.statuses, node));
     let disks: Vec<Disk> = disks.collect();
     let run = match (test_log, load) {
         (Some(test_log), Some((plan, measured))) => {
@@ -161,21 +164,26 @@ async fn check(
         }
         _ => None,
     };
-    let survey = connect::merge_reports(&client, after);
+    let survey = connect::merge_reports(&client, after.statuses);
+    let older = || breakdown.as_ref().map(Split::from);
+    let all = causes.as_ref().map(|it| it.all.clone()).or_else(older);
     let mut findings = vec![
         findings::cluster(&survey),
         findings::disk(&disks),
         findings::network(&survey, client_rtt),
         findings::processor(breakdown.as_ref()),
         findings::replication(&survey, breakdown.as_ref()),
-        findings::bottleneck(breakdown.as_ref()),
+        findings::bottleneck("bottleneck", all.as_ref()),
     ];
     findings.extend(findings::end_to_end(run.as_ref(), args.slo));
+    let slowest = causes.as_ref().map(|it| &it.slowest);
+    findings.extend(slowest.map(|it| findings::bottleneck("slowest", Some(it))));
     Ok(Report {
         schema: "ringwood.check.perf/v1",
         state: finding::worst(&findings),
         findings,
         breakdown,
+        causes,
         run,
     })
 }
@@ -286,20 +294,6 @@ fn duration(args: &Perf) -> Duration {
         limit: Nanos(u64::MAX),
     });
     objective.duration_min(args.rate).max(APPEND_MIN)
-}
-
-/// Median round-trip time to the first log's leader, if it has one.
-async fn round_trip(client: &Client) -> Option<Nanos> {
-    let cluster = client.cluster();
-    let log = cluster.logs.first()?.group;
-    let mut round_trips = Latencies::default();
-    for _ in 0..ROUND_TRIP_COUNT {
-        let sent_at = clock::now();
-        // The leader answers immediately, without disk I/O.
-        client.recent_ends(log).await.ok()?;
-        round_trips.record(clock::now().since(sent_at));
-    }
-    round_trips.at(Share::P50)
 }
 
 /// A node's write latency, or `None` if it has too few samples.

@@ -55,7 +55,12 @@ impl Writer<'_> {
         })
     }
 
-    pub(super) fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+    pub(super) fn counter(
+        &mut self,
+        name: &str,
+        help: &str,
+        value: impl EncodeCounterValue,
+    ) -> fmt::Result {
         self.metric(name, help, MetricType::Counter, |out| {
             encode_counter(out, &value)
         })

@@ -410,3 +410,6 @@ impl Stages {
         .collect()
     }
 }
+
+#[cfg(test)]
+mod tests;
