@@ -1,6 +1,5 @@
 //! Modules import only from lower layers, so there is no import cycle between them.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -32,26 +31,16 @@ const NET: &[&str] = &[
     "clock",
 ];
 const KAFKA: &[&str] = &[
-    "threads",
-    "connection",
-    "requests route throttle",
-    "dispatch",
-    "offsets_topic",
-    "login metadata replicas topics users",
-    "configs",
-    "group",
-    "produce",
-    "offsets",
-    "fetch",
-    "leaders",
-    "catalog epochs racks",
-    "access topic",
-    "names",
-    "scram settings stalls survey tails",
-    "follower",
-    "memory partition port wire",
-    // The crate root's state and constants. A method of `Broker` belongs to the module that defines it.
-    "Broker Common Counted Counters lock APPEND_TIMEOUT CATALOG_TIMEOUT CONNECTION_COUNT_MAX RETRY_PAUSE THREAD_NAME",
+    "server",
+    "api",
+    "coordinator",
+    "cluster",
+    "security",
+    "metrics",
+    "budget topic",
+    "options port server_log wire",
+    // The crate root's helpers and constants.
+    "Counted lock APPEND_TIMEOUT CATALOG_TIMEOUT CONNECTION_COUNT_MAX RETRY_PAUSE THREAD_NAME",
 ];
 const BENCH: &[&str] = &[
     "html",
@@ -132,31 +121,6 @@ fn imports(source: &str, depth: usize) -> Vec<String> {
     names
 }
 
-/// The Kafka listener's modules add methods to one type, and a call of those needs no import.
-fn broker_blocks(code: &str) -> impl Iterator<Item = &str> {
-    let blocks = code.split("\nimpl Broker {").skip(1);
-    blocks.map(|block| block.split("\n}").next().unwrap())
-}
-
-fn broker_methods(source: &str) -> Vec<String> {
-    let code = product_code(source).replace("async fn", "fn");
-    let methods = broker_blocks(&code).flat_map(|block| block.split("pub(crate) fn ").skip(1));
-    let names = methods.map(|it| it.split(['(', '<']).next().unwrap());
-    names.map(str::to_owned).collect()
-}
-
-/// The names that follow `broker.`, or `self.` in a method of `Broker`, and are called.
-fn broker_calls(source: &str) -> Vec<String> {
-    let code = product_code(source);
-    let own: String = broker_blocks(&code).collect();
-    let code: String = (own.replace("self", "broker") + &code)
-        .split_whitespace()
-        .collect();
-    let calls = code.split("broker.").skip(1);
-    let names = calls.filter_map(|it| Some(it.split_once('(')?.0));
-    names.map(str::to_owned).collect()
-}
-
 /// Describes each use that does not lead to a lower layer. Test files may use anything.
 fn violations(root: &Path, layers: &[&str]) -> Vec<String> {
     let layer = |name: &str| {
@@ -164,7 +128,7 @@ fn violations(root: &Path, layers: &[&str]) -> Vec<String> {
             .iter()
             .position(|layer| layer.split(' ').any(|it| it == name))
     };
-    let (mut sources, mut owners) = (Vec::new(), BTreeMap::new());
+    let mut found = Vec::new();
     for file in files(root) {
         let name = file.strip_prefix(root).unwrap().to_str().unwrap();
         let parts = name.trim_end_matches(".rs").split('/');
@@ -172,18 +136,10 @@ fn violations(root: &Path, layers: &[&str]) -> Vec<String> {
         if !name.ends_with(".rs") || parts == ["lib"] || parts.contains(&"tests") {
             continue;
         }
-        let (module, source) = (parts[0].to_owned(), fs::read_to_string(&file).unwrap());
-        let methods = broker_methods(&source).into_iter();
-        owners.extend(methods.map(|method| (method, module.clone())));
-        sources.push((name.to_owned(), module, parts.len(), source));
-    }
-    let mut found = Vec::new();
-    for (name, module, depth, source) in sources {
-        let own = layer(&module).unwrap_or_else(|| panic!("{module} has no layer"));
-        let calls = broker_calls(&source);
-        let called = calls.iter().filter_map(|method| owners.get(method));
-        for used in imports(&source, depth).iter().chain(called) {
-            if *used != module && layer(used).is_none_or(|it| it <= own) {
+        let (module, source) = (parts[0], fs::read_to_string(&file).unwrap());
+        let own = layer(module).unwrap_or_else(|| panic!("{module} has no layer"));
+        for used in imports(&source, parts.len()) {
+            if used != module && layer(&used).is_none_or(|it| it <= own) {
                 found.push(format!("{name} uses {used}, which is in no lower layer"));
             }
         }
@@ -207,19 +163,31 @@ fn modules_import_only_from_lower_layers() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
+/// A method needs no import, so one that is added from another folder would escape the check of the layers.
 #[test]
-fn methods_of_the_broker_and_their_calls_are_found() {
-    let source = "
-impl Broker {
-    pub(crate) async fn a<T>(&self) { self
-        .b() }
-    fn private(&self) {}
-}
-impl Other {
-    pub(crate) fn c(&self) { self.d(); self.broker.e() }
-}";
-    assert_eq!(broker_methods(source), ["a"]);
-    assert_eq!(broker_calls(source), ["b", "e"]);
+fn only_its_own_folder_extends_a_component_of_the_listener() {
+    let root = path("../net/kafka/src");
+    let owners = [
+        ("Broker", "server"),
+        ("Common", "server"),
+        ("Coordinator", "coordinator"),
+        ("Cluster", "cluster"),
+        ("Gate", "security"),
+        ("User", "security"),
+        ("Budget", "budget"),
+    ];
+    for file in files(&root) {
+        let source = fs::read_to_string(&file).unwrap();
+        for (name, folder) in owners {
+            let is_foreign = !file.starts_with(root.join(folder));
+            let extends = source.contains(&format!("impl {name} {{"));
+            assert!(
+                !(is_foreign && extends),
+                "{} extends {name}",
+                file.display()
+            );
+        }
+    }
 }
 
 #[test]

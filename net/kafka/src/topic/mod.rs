@@ -1,7 +1,9 @@
 //! Topics as the catalog stores them, for the listener and for tools that use the native client.
 
+pub(crate) mod names;
 mod partitioner;
 mod planner;
+pub(crate) mod settings;
 
 use std::collections::BTreeMap;
 
@@ -11,11 +13,11 @@ use ringwood_core::log::block::batch::NO_TIMESTAMP;
 use ringwood_net::client::admin::{LogView, Overview};
 use ringwood_net::client::{Batch, Client, Message, Pending};
 
+pub use self::names::{check_topic, check_vacant, log_name, partition_of};
 pub use self::partitioner::partition_for_key;
 pub use self::planner::{Planner, Replicas};
-pub use crate::names::{check_topic, check_vacant, log_name, partition_of};
-pub use crate::settings::Rules;
-use crate::settings::{self, Settings};
+pub use self::settings::Rules;
+use self::settings::Settings;
 pub use crate::wire::Error;
 pub use crate::wire::request::Edit;
 

@@ -6,8 +6,8 @@ use ringwood_core::limits::{GROUP_COUNT_MAX, NAME_SIZE_MAX, VOTER_COUNT_MAX};
 use ringwood_core::topology::{Level, SPARED_FACTOR, Topology};
 use ringwood_net::client::admin::{Change, LogOptions, Overview};
 
-use crate::names::{check_topic, log_name};
-use crate::settings::{self, Settings};
+use crate::topic::names::{check_topic, log_name};
+use crate::topic::settings::{self, Settings};
 use crate::wire::request::Edit;
 use crate::wire::{Code, Error};
 

@@ -305,10 +305,10 @@ impl Scrape {
         out.gauges("kafka_memory_bytes", "Memory that the listener uses.", "for", kafka.memory.read().map(|(name, used, _)| (name, used)))?;
         out.gauges("kafka_memory_limit_bytes", "Memory that the listener may use.", "for", kafka.memory.read().map(|(name, _, limit)| (name, limit)))?;
         let by_direction = |[produce, fetch]: &[AtomicU64; 2]| [("produce", produce.load(Ordering::Relaxed)), ("fetch", fetch.load(Ordering::Relaxed))];
-        out.counters("kafka_throttled_requests", "Requests that left their client over its quota.", "direction", by_direction(&kafka.throttled))?;
-        let pauses = by_direction(&kafka.throttle_millis).map(|(name, millis)| (name, millis as f64 / 1e3));
+        out.counters("kafka_throttled_requests", "Requests that left their client over its quota.", "direction", by_direction(&kafka.throttling.requests))?;
+        let pauses = by_direction(&kafka.throttling.millis).map(|(name, millis)| (name, millis as f64 / 1e3));
         out.counters("kafka_throttle_seconds", "The pauses that those clients were told to make.", "direction", pauses)?;
-        out.gauge("kafka_throttled_connections", "Connections whose next request waits for its quota.", kafka.throttled_connections.load(Ordering::Relaxed))?;
+        out.gauge("kafka_throttled_connections", "Connections whose next request waits for its quota.", kafka.throttling.connections.load(Ordering::Relaxed))?;
         out.counter("kafka_refused_connections", "Connections that were closed because the node had too many.", kafka.refused_connections.load(Ordering::Relaxed))?;
         let connections = kafka.connections.iter().map(|(name, count)| (&**name, count.load(Ordering::Relaxed)));
         out.gauges("kafka_connections", "Open connections of Kafka clients.", "listener", connections)?;

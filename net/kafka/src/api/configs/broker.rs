@@ -1,0 +1,178 @@
+//! The settings of a broker. Only the replication throttle can be changed: it takes the place of the
+//! cluster's rate limit for moves.
+
+use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult as Entry;
+use ringwood_core::topology::Level;
+use ringwood_net::client::admin::Change;
+
+use super::entry;
+use crate::cluster::Cluster;
+use crate::cluster::survey::broker_id;
+use crate::coordinator::{SESSION_TIMEOUTS, heartbeat_interval};
+use crate::options::Options;
+use crate::security::access::User;
+use crate::topic::names::OFFSETS_TOPIC;
+use crate::topic::settings::{self, Kind, Settings};
+use crate::wire::request::Edit;
+use crate::wire::{Code, Error};
+
+const SOURCE_BROKER: i8 = 2;
+const RATES: [&str; 2] = [
+    "follower.replication.throttled.rate",
+    "leader.replication.throttled.rate",
+];
+/// Kafka's tool resets it together with the others.
+const DIRECTORY_RATE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
+const INT: Kind = Kind::Int(0, 0);
+const LONG: Kind = Kind::Long(0);
+
+/// Topic settings, each with the broker setting that is its default.
+const TOPIC_DEFAULTS: &[(&str, &str)] = &[
+    ("cleanup.policy", "log.cleanup.policy"),
+    ("compression.type", "compression.type"),
+    ("delete.retention.ms", "log.cleaner.delete.retention.ms"),
+    ("max.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
+    (
+        "message.timestamp.after.max.ms",
+        "log.message.timestamp.after.max.ms",
+    ),
+    (
+        "message.timestamp.before.max.ms",
+        "log.message.timestamp.before.max.ms",
+    ),
+    ("message.timestamp.type", "log.message.timestamp.type"),
+    (
+        "min.cleanable.dirty.ratio",
+        "log.cleaner.min.cleanable.ratio",
+    ),
+    ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms"),
+    ("min.insync.replicas", "min.insync.replicas"),
+    ("retention.bytes", "log.retention.bytes"),
+    ("retention.ms", "log.retention.ms"),
+    (
+        "unclean.leader.election.enable",
+        "unclean.leader.election.enable",
+    ),
+];
+
+pub(super) fn unchangeable() -> Error {
+    let cause = "only the settings of topics, and the replication throttle of one broker, can be \
+                 changed; the others are flags of `ringwood serve`";
+    Error::new(Code::InvalidRequest, cause)
+}
+
+/// The rate limit that these edits set or lift; `None` if they leave it alone.
+fn rate_of(edits: &[Edit]) -> Result<Option<Option<u64>>, Error> {
+    let invalid = |cause: &str| Error::new(Code::InvalidConfig, cause);
+    let mut limit = None;
+    for edit in edits {
+        let rate = match (edit.name.as_str(), edit.operation, &edit.value) {
+            (DIRECTORY_RATE, 1, _) => continue,
+            (name, ..) if !RATES.contains(&name) => return Err(unchangeable()),
+            (_, 1, _) => None,
+            (_, operation, value) => {
+                let value = value.as_ref().filter(|_| operation == 0);
+                let rate = value.and_then(|it| it.trim().parse().ok());
+                Some(rate.ok_or_else(|| invalid("a throttle is a number of bytes per second"))?)
+            }
+        };
+        if *limit.get_or_insert(rate) != rate {
+            return Err(invalid(
+                "leaders and followers have one throttle, so the rates must be equal",
+            ));
+        }
+    }
+    Ok(limit)
+}
+
+/// Each listener has its own flags, and does not know those of the others.
+fn check_own_id(cluster: &Cluster, name: &str) -> Result<String, Error> {
+    let id = broker_id(cluster.node()).0.to_string();
+    let cause = format!("this is broker {id}; send the request to broker {name:.100}");
+    (name == id)
+        .then_some(id)
+        .ok_or(Error::new(Code::InvalidRequest, cause))
+}
+
+pub(super) fn broker_entries(
+    cluster: &Cluster,
+    options: &Options,
+    user: &User,
+    name: &str,
+) -> Result<Vec<Entry>, Error> {
+    let (id, it, topology) = (check_own_id(cluster, name)?, options, cluster.topology());
+    let port = &user.port;
+    let protocol = (port.server_config(user.security())).map_or("PLAINTEXT", |_| "SSL");
+    let millis = |time: std::time::Duration| time.as_millis().to_string();
+    let retention = it.offset_retention;
+    let retention = retention.map_or(i32::MAX as u64, |it| it.as_secs().div_ceil(60));
+    let replicas = cluster.planner().default_replicas();
+    let groups = cluster
+        .viewed_log(OFFSETS_TOPIC)
+        .and_then(|it| topology.logs.get(&it));
+    let group_replicas = groups.map_or(replicas, |it| it.voters.len()).to_string();
+    #[rustfmt::skip]
+        let own = [
+            ("advertised.listeners", format!("{protocol}://{}", port.advertised()), Kind::Text),
+            ("auto.create.topics.enable", it.auto_create.to_string(), Kind::Boolean),
+            ("broker.id", id.clone(), INT),
+            ("default.replication.factor", replicas.to_string(), INT),
+            ("delete.topic.enable", "true".into(), Kind::Boolean),
+            ("group.consumer.heartbeat.interval.ms", millis(heartbeat_interval(it.session_timeout, 0)), INT),
+            ("group.consumer.session.timeout.ms", millis(it.session_timeout), INT),
+            ("group.initial.rebalance.delay.ms", millis(it.initial_rebalance_delay), INT),
+            ("group.max.session.timeout.ms", millis(*SESSION_TIMEOUTS.end()), INT),
+            ("group.min.session.timeout.ms", millis(*SESSION_TIMEOUTS.start()), INT),
+            ("listeners", format!("{protocol}://{}", port.address), Kind::Text),
+            ("log.dir", cluster.directory().into(), Kind::Text),
+            ("log.dirs", cluster.directory().into(), Kind::Text),
+            ("log.retention.hours", "-1".into(), INT),
+            ("log.retention.minutes", "-1".into(), INT),
+            ("message.max.bytes", settings::BATCH_SIZE_MAX.to_string(), INT),
+            ("node.id", id, INT),
+            ("num.partitions", it.partitions.to_string(), INT),
+            ("offsets.retention.minutes", retention.to_string(), INT),
+            ("offsets.topic.num.partitions", "1".into(), INT),
+            ("offsets.topic.replication.factor", group_replicas.clone(), INT),
+            ("transaction.max.timeout.ms", millis(it.transaction_timeout_max), INT),
+            ("transaction.state.log.replication.factor", group_replicas, INT),
+        ];
+    let (unset, in_sync_min) = (Settings::new(), settings::in_sync_min(replicas, false));
+    let defaults =
+        settings::with_defaults(&unset, in_sync_min).filter_map(|(name, value, kind)| {
+            Some((
+                TOPIC_DEFAULTS.iter().find(|it| it.0 == name)?.1,
+                value,
+                kind,
+            ))
+        });
+    let fixed = own.into_iter().chain(defaults);
+    let fixed = fixed.map(|(name, value, kind)| entry(name, &value, kind).with_read_only(true));
+    let rates = topology.move_rate_limit.into_iter().flat_map(|rate| {
+        RATES.map(|name| entry(name, &rate.to_string(), LONG).with_config_source(SOURCE_BROKER))
+    });
+    Ok(fixed.chain(rates).collect())
+}
+
+pub(super) async fn throttle(
+    cluster: &Cluster,
+    user: &User,
+    name: &str,
+    edits: &[Edit],
+    is_dry_run: bool,
+) -> Result<(), Error> {
+    check_own_id(cluster, name)?;
+    match rate_of(edits)?.filter(|it| *it != cluster.topology().move_rate_limit) {
+        Some(rate) if cluster.topology().level >= Level::V4 => {
+            cluster
+                .change(user, &Change::ThrottleMoves(rate), is_dry_run)
+                .await
+        }
+        Some(rate) => {
+            cluster
+                .change(user, &Change::LimitMoveRate(rate), is_dry_run)
+                .await
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,225 @@
+//! The listener's memory budget. Each use has a fixed share, so slow consumers cannot delay
+//! producers, and nothing waits for a share while it holds a part of that share.
+
+pub(crate) mod throttle;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use ringwood_core::id::GroupId;
+use tokio::sync::{Notify, Semaphore};
+
+use crate::lock;
+
+const MIB: usize = 1 << 20;
+/// What an array element of a request takes once it is decoded and answered.
+pub(crate) const ELEMENT_SIZE: usize = 256;
+pub(crate) const LARGE_CHECK_COUNT: u32 = 2;
+
+/// The shares, apart from that of the groups.
+pub(crate) struct Budget {
+    /// Requests that are being received, or that wait for their turn.
+    pub(crate) requests: Arc<Pool>,
+    /// What connections remember of idempotent producers.
+    pub(crate) producers: Arc<Pool>,
+    /// Records that wait for their commit. A log without a quorum can fill only its own part.
+    pub(crate) appends: Arc<Pool>,
+    /// Requests that are being answered, and their unsent replies.
+    pub(crate) replies: Arc<Pool>,
+    /// Records in unsent Fetch replies.
+    pub(crate) records: Arc<Pool>,
+    /// Reads from the cluster, of about 1 MiB each.
+    pub(crate) reads: Semaphore,
+    /// Searches by time, which read as much. They are slow, so they do not take the slots of fetches.
+    pub(crate) searches: Semaphore,
+    /// Checks of large batches. A compressed batch takes all slots.
+    pub(crate) large_checks: Semaphore,
+}
+
+/// The full size of the pools below, which can be halved, and the size of the reads.
+pub(crate) const POOLS_SIZE: usize = 256 * MIB;
+pub(crate) const READS_SIZE: usize = 32 * MIB;
+
+impl Budget {
+    /// A budget that is `cut` bytes below the full one.
+    pub(crate) fn new(cut: usize) -> Self {
+        let unit = (POOLS_SIZE - cut.min(POOLS_SIZE / 2)) / (POOLS_SIZE / MIB);
+        Self {
+            requests: Pool::new(64 * unit, 32 * unit),
+            producers: Pool::new(16 * unit, 8 * unit),
+            appends: Pool::new(64 * unit, 8 * unit),
+            replies: Pool::new(48 * unit, 24 * unit),
+            records: Pool::new(64 * unit, 32 * unit),
+            reads: Semaphore::new(28),
+            searches: Semaphore::new(4),
+            large_checks: Semaphore::new(LARGE_CHECK_COUNT as usize),
+        }
+    }
+}
+
+/// A view of the shares, for the metrics.
+#[derive(Debug, Default)]
+pub struct Gauges(Vec<(&'static str, Arc<Pool>)>);
+
+impl Gauges {
+    /// Each share's name, used bytes and limit.
+    pub fn read(&self) -> impl Iterator<Item = (&'static str, usize, usize)> {
+        (self.0.iter()).map(|(name, pool)| (*name, lock(&pool.usage).total, pool.limit))
+    }
+}
+
+impl Budget {
+    pub(crate) fn gauges(&self) -> Gauges {
+        let pools = [
+            ("requests", &self.requests),
+            ("producers", &self.producers),
+            ("appends", &self.appends),
+            ("replies", &self.replies),
+            ("records", &self.records),
+        ];
+        Gauges(pools.map(|(name, pool)| (name, Arc::clone(pool))).into())
+    }
+
+    /// Whether a share that stalled connections can hold is nearly used up.
+    pub(crate) fn is_scarce(&self, owner: &Owner) -> bool {
+        [&self.requests, &self.replies, &self.records]
+            .iter()
+            .any(|pool| pool.free(owner) < pool.owner_limit / 4)
+    }
+}
+
+/// Who is charged.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Owner {
+    /// Plaintext clients cannot be told apart, so only the pool's total limits them.
+    Anonymous,
+    User(Arc<str>),
+    Log(GroupId),
+}
+
+/// A limited quantity. It admits a charge of any size while anything is free, so large requests do
+/// not starve, and it is overdrawn by at most one charge per thread, and those that grow after their admission.
+#[derive(Debug)]
+pub(crate) struct Pool {
+    limit: usize,
+    owner_limit: usize,
+    usage: Mutex<Usage>,
+    released: Arc<Notify>,
+}
+
+#[derive(Debug, Default)]
+struct Usage {
+    total: usize,
+    by_owner: BTreeMap<Owner, usize>,
+}
+
+/// A part of a pool, which is returned on drop.
+pub(crate) struct Charge {
+    pool: Arc<Pool>,
+    owner: Owner,
+    size: usize,
+}
+
+impl Pool {
+    pub(crate) fn new(limit: usize, owner_limit: usize) -> Arc<Self> {
+        Arc::new(Self {
+            limit,
+            owner_limit,
+            usage: Mutex::default(),
+            released: Arc::default(),
+        })
+    }
+
+    pub(crate) fn free(&self, owner: &Owner) -> usize {
+        let usage = lock(&self.usage);
+        let used = usage.by_owner.get(owner).copied();
+        let own = used.map_or(usize::MAX, |used| self.owner_limit.saturating_sub(used));
+        own.min(self.limit.saturating_sub(usage.total))
+    }
+
+    /// Waits until something is free.
+    pub(crate) async fn admit(&self, owner: &Owner) {
+        // Each waiter holds a clone. Those that a release has woken go first.
+        if Arc::strong_count(&self.released) > 1 {
+            tokio::task::yield_now().await;
+        }
+        while self.free(owner) == 0 {
+            // Another thread may release between the check and the wait.
+            let released = Arc::clone(&self.released).notified_owned();
+            if self.free(owner) == 0 {
+                released.await;
+            }
+        }
+    }
+
+    /// Never waits.
+    pub(crate) fn charge(self: &Arc<Self>, owner: &Owner, size: usize) -> Charge {
+        let mut charge = Charge {
+            pool: Arc::clone(self),
+            owner: owner.clone(),
+            size: 0,
+        };
+        charge.set(size);
+        charge
+    }
+}
+
+impl Charge {
+    /// What the owner could use in all, with this charge.
+    pub(crate) fn available(&self) -> usize {
+        self.size + self.pool.free(&self.owner)
+    }
+
+    pub(crate) fn set(&mut self, size: usize) {
+        let (pool, old) = (&self.pool, std::mem::replace(&mut self.size, size));
+        if size == old {
+            return;
+        }
+        let mut usage = lock(&pool.usage);
+        usage.total = usage.total + size - old;
+        if self.owner != Owner::Anonymous {
+            let used = usage.by_owner.entry(self.owner.clone()).or_default();
+            *used = *used + size - old;
+            if *used == 0 {
+                usage.by_owner.remove(&self.owner);
+            }
+        }
+        drop(usage);
+        if size < old {
+            pool.released.notify_waiters();
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn an_owner_waits_at_its_limit_while_others_are_admitted() {
+        let pool = Pool::new(100, 50);
+        let [alice, bob] = ["alice", "bob"].map(|name| Owner::User(name.into()));
+        let mut held = pool.charge(&alice, 70);
+        assert!(pool.admit(&bob).now_or_never().is_some());
+        let mut waiting = Box::pin(pool.admit(&alice));
+        assert!(waiting.as_mut().now_or_never().is_none());
+
+        let rest = pool.charge(&Owner::Anonymous, 60);
+        held.set(40);
+        assert_eq!(pool.free(&bob), 0);
+        assert!(waiting.as_mut().now_or_never().is_none());
+        drop(rest);
+        assert!(waiting.now_or_never().is_some());
+        assert_eq!((pool.free(&alice), pool.free(&bob)), (10, 60));
+        drop(held);
+        assert!(lock(&pool.usage).by_owner.is_empty());
+    }
+}

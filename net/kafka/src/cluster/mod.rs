@@ -1,0 +1,122 @@
+//! The cluster as one thread sees it: names, leaders, epochs, racks, and partitions with their tails.
+
+mod catalog;
+pub(crate) mod epochs;
+mod follower;
+pub(crate) mod leaders;
+mod names;
+pub(crate) mod partition;
+pub(crate) mod racks;
+mod starts;
+pub(crate) mod survey;
+pub(crate) mod tails;
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use ringwood_core::id::{ClusterId, NodeId};
+use ringwood_core::topology::Topology;
+use ringwood_net::Node;
+use ringwood_net::client::Client;
+use tokio::sync::watch;
+
+use self::survey::Survey;
+use self::tails::Tails;
+use crate::metrics::Counters;
+use crate::port::Port;
+
+/// What all threads know of their node.
+pub(crate) struct Shared {
+    node: NodeId,
+    directory: String,
+    default_port: Arc<Port>,
+    topology: watch::Receiver<Arc<Topology>>,
+    racks: watch::Receiver<BTreeMap<NodeId, String>>,
+    /// Counts DeleteTopics requests. After one, a thread's client may know a name's former log.
+    deletions: AtomicU64,
+    starts: Mutex<starts::Starts>,
+}
+
+impl Shared {
+    pub(crate) fn new(node: &Node, default_port: &Arc<Port>) -> io::Result<Self> {
+        Ok(Self {
+            node: node.id(),
+            directory: std::path::absolute(node.dir())?.display().to_string(),
+            default_port: Arc::clone(default_port),
+            topology: node.watch_topology(),
+            racks: node.watch_racks(),
+            deletions: AtomicU64::new(0),
+            starts: Mutex::default(),
+        })
+    }
+}
+
+pub(crate) struct Cluster {
+    shared: Arc<Shared>,
+    id: ClusterId,
+    client: Client,
+    counters: Arc<Counters>,
+    survey: Survey,
+    tails: Tails,
+    refresh_failed_at: Cell<Option<Instant>>,
+    deletions_seen: Cell<u64>,
+}
+
+impl Cluster {
+    pub(crate) fn new(shared: Arc<Shared>, client: Client, counters: Arc<Counters>) -> Self {
+        Self {
+            shared,
+            id: client.cluster().id,
+            tails: Tails::new(&client, &counters),
+            client,
+            counters,
+            survey: Survey::default(),
+            refresh_failed_at: Cell::new(None),
+            deletions_seen: Cell::new(0),
+        }
+    }
+
+    pub(crate) fn id(&self) -> ClusterId {
+        self.id
+    }
+
+    /// The listener's own node.
+    pub(crate) fn node(&self) -> NodeId {
+        self.shared.node
+    }
+
+    pub(crate) fn directory(&self) -> &str {
+        &self.shared.directory
+    }
+
+    /// It has the node's rights.
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(crate) fn survey(&self) -> &Survey {
+        &self.survey
+    }
+
+    pub(crate) fn tails(&self) -> &Tails {
+        &self.tails
+    }
+
+    /// The node's own copy, which lags the catalog a little.
+    pub(crate) fn topology(&self) -> Arc<Topology> {
+        Arc::clone(&self.shared.topology.borrow())
+    }
+
+    pub(crate) fn watch_topology(&self) -> watch::Receiver<Arc<Topology>> {
+        self.shared.topology.clone()
+    }
+
+    /// Makes all threads look up names again.
+    pub(crate) fn on_deletion(&self) {
+        self.shared.deletions.fetch_add(1, Ordering::Relaxed);
+    }
+}

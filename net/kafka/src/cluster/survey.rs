@@ -1,0 +1,398 @@
+//! What the listener knows of the cluster: its topology, its leaders, and the other listeners.
+//!
+//! Each listener publishes the address of each port as the holder of a lease. Leaders and leases are read in the
+//! background, on demand, so that a node that does not answer delays no request for long.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use kafka_protocol::messages::BrokerId;
+use ringwood_core::catalog::access::KAFKA_LEASE_PREFIX;
+use ringwood_core::id::NodeId;
+use ringwood_core::topology::Log;
+use ringwood_net::client::lease::{LeaseError, LeaseInfo, LeaseRefusal, Owner};
+use ringwood_net::client::{Client, ClusterStatus, ReplicaState};
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use super::Cluster;
+use crate::port::{DEFAULT, Port};
+use crate::{CATALOG_TIMEOUT, RETRY_PAUSE};
+
+pub(crate) const COORDINATOR_LEASE: &str = "kafka/coordinator";
+pub(crate) const NO_BROKER: BrokerId = BrokerId(-1);
+const BROKER_LEASE_PREFIX: &str = "kafka/broker/";
+/// Followed by `NAME/ID`. Release 0.1.2 ignores these.
+const PORT_LEASE_PREFIX: &str = "kafka/listener/";
+/// A node that is down is left out at once. This only matters for one that restarts without a listener.
+const BROKER_TTL: Duration = Duration::from_secs(15);
+/// The cluster is surveyed at most this often, however many clients ask.
+const SURVEY_INTERVAL: Duration = Duration::from_millis(20);
+/// A result of this age is used if a newer one is slow to come.
+const AGE_MAX: Duration = Duration::from_secs(2);
+/// How long a request waits for the nodes' status, and for the leases, if it has a recent result.
+const STATUS_WAIT: Duration = Duration::from_millis(100);
+const LEASES_WAIT: Duration = Duration::from_millis(50);
+/// A request for a partition that takes longer makes the listener check the partition's quorum.
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The latest result of a query that all requests share.
+struct Shared<T> {
+    latest: watch::Sender<Option<Sample<T>>>,
+    wanted: Notify,
+}
+
+struct Sample<T> {
+    started_at: Instant,
+    ended_at: Instant,
+    value: Rc<T>,
+}
+
+impl<T> Default for Shared<T> {
+    fn default() -> Self {
+        Self {
+            latest: watch::Sender::new(None),
+            wanted: Notify::new(),
+        }
+    }
+}
+
+impl<T> Shared<T> {
+    async fn run(&self, query: impl AsyncFn(Option<Rc<T>>) -> Rc<T>) {
+        let mut previous = None;
+        loop {
+            self.wanted.notified().await;
+            let started_at = Instant::now();
+            let value = query(previous).await;
+            previous = Some(Rc::clone(&value));
+            self.latest.send_replace(Some(Sample {
+                started_at,
+                ended_at: Instant::now(),
+                value,
+            }));
+            sleep(SURVEY_INTERVAL.saturating_sub(started_at.elapsed())).await;
+        }
+    }
+
+    fn recent(&self) -> Option<Rc<T>> {
+        let latest = self.latest.borrow();
+        let sample = latest.as_ref().filter(|it| it.ended_at.elapsed() < AGE_MAX);
+        sample.map(|it| Rc::clone(&it.value))
+    }
+
+    /// A result of a query that began after this call did, or after `wait` any recent one.
+    async fn get(&self, wait: Duration) -> Rc<T> {
+        let (asked_at, mut updates) = (Instant::now(), self.latest.subscribe());
+        self.wanted.notify_one();
+        let is_new =
+            |it: &Option<Sample<T>>| it.as_ref().is_some_and(|it| it.started_at >= asked_at);
+        let _ = timeout(wait, updates.wait_for(is_new)).await;
+        loop {
+            if let Some(value) = self.recent() {
+                return value;
+            }
+            self.wanted.notify_one();
+            let _ = updates.changed().await;
+        }
+    }
+}
+
+/// What the listeners have published.
+#[derive(Default)]
+struct Leases {
+    coordinator: Option<NodeId>,
+    /// By the name of the port.
+    addresses: BTreeMap<String, BTreeMap<NodeId, String>>,
+}
+
+impl Leases {
+    fn new(leases: Vec<LeaseInfo>) -> Self {
+        let mut all = Self::default();
+        for LeaseInfo { name, holder, .. } in leases {
+            let default = (name.strip_prefix(BROKER_LEASE_PREFIX)).map(|node| (DEFAULT, node));
+            let named = || name.strip_prefix(PORT_LEASE_PREFIX)?.split_once('/');
+            if name == COORDINATOR_LEASE {
+                all.coordinator = holder.parse().ok().map(NodeId);
+            } else if let Some((port, node)) = default.or_else(named)
+                && let Ok(node) = node.parse()
+            {
+                let addresses = all.addresses.entry(port.into()).or_default();
+                addresses.insert(NodeId(node), holder);
+            }
+        }
+        all
+    }
+
+    fn of(&self, port: &str) -> &BTreeMap<NodeId, String> {
+        static NONE: BTreeMap<NodeId, String> = BTreeMap::new();
+        self.addresses.get(port).unwrap_or(&NONE)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Survey {
+    status: Shared<ClusterStatus>,
+    leases: Shared<Leases>,
+}
+
+impl Survey {
+    /// Starts a survey, and does not wait for it.
+    pub(crate) fn refresh(&self) {
+        self.status.wanted.notify_one();
+        self.leases.wanted.notify_one();
+    }
+
+    pub(crate) fn has_run_since(&self, time: Instant) -> bool {
+        (self.status.latest.borrow().as_ref()).is_some_and(|it| it.started_at >= time)
+    }
+
+    /// A log's leader and term at the last survey, however old. If there was none, another survey starts.
+    pub(crate) fn leader(&self, log: &str) -> Option<(NodeId, u64)> {
+        let latest = self.status.latest.borrow();
+        let state = latest.as_ref().and_then(|it| it.value.logs.get(log));
+        let leader = state.and_then(|it| Some((it.leader?, it.term)));
+        if leader.is_none() {
+            self.refresh();
+        }
+        leader
+    }
+
+    pub(crate) fn has_listener(&self, node: NodeId) -> bool {
+        let latest = self.leases.latest.borrow();
+        (latest.as_ref()).is_some_and(|it| it.value.of(DEFAULT).contains_key(&node))
+    }
+
+    /// Whether every listener had this port at the last survey. If not, that is checked again now and then.
+    pub(crate) fn is_everywhere(&self, port: &str) -> bool {
+        let has_all = |leases: &Leases| {
+            let (all, named) = (leases.of(DEFAULT), leases.of(port));
+            all.keys().all(|it| named.contains_key(it))
+        };
+        let is_everywhere = port == DEFAULT
+            || (self.leases.latest.borrow().as_ref()).is_some_and(|it| has_all(&it.value));
+        if !is_everywhere && self.leases.recent().is_none() {
+            self.leases.wanted.notify_one();
+        }
+        is_everywhere
+    }
+
+    /// The coordinator's node at the last survey, however old.
+    pub(crate) fn coordinator(&self) -> Option<NodeId> {
+        self.leases.latest.borrow().as_ref()?.value.coordinator
+    }
+
+    /// The host and number of a node's default port at the last survey.
+    pub(crate) fn address(&self, node: NodeId) -> Option<(String, u16)> {
+        self.find_address(DEFAULT, |it| it == node)
+    }
+
+    /// The same for any port, and for the node that meets a condition.
+    pub(crate) fn find_address(
+        &self,
+        port: &str,
+        is_wanted: impl Fn(NodeId) -> bool,
+    ) -> Option<(String, u16)> {
+        let latest = self.leases.latest.borrow();
+        let mut addresses = latest.as_ref()?.value.of(port).iter();
+        split_address(addresses.find(|it| is_wanted(*it.0))?.1)
+    }
+
+    /// A log's term, from a survey that has started since this time if one ends soon enough.
+    pub(crate) async fn term_since(&self, log: &str, time: Instant) -> u64 {
+        let recent = self.status.recent().filter(|_| self.has_run_since(time));
+        let status = match recent {
+            Some(status) => status,
+            None => (self.status.get(STATUS_WAIT.saturating_sub(time.elapsed()))).await,
+        };
+        status.logs.get(log).map_or(0, |it| it.term)
+    }
+}
+
+/// The cluster at one moment.
+pub(crate) struct View {
+    pub(crate) status: Rc<ClusterStatus>,
+    /// The host and port of each listener whose node answers, for one port. It has at least this one.
+    pub(crate) brokers: BTreeMap<NodeId, (String, u16)>,
+    pub(crate) coordinator: Option<NodeId>,
+}
+
+impl View {
+    pub(crate) fn coordinator(&self) -> Option<(&NodeId, &(String, u16))> {
+        self.brokers.get_key_value(&self.coordinator?)
+    }
+
+    /// Any listener can administer the cluster.
+    pub(crate) fn controller(&self) -> BrokerId {
+        self.brokers
+            .keys()
+            .next()
+            .map_or(NO_BROKER, |node| broker_id(*node))
+    }
+}
+
+/// The advertised address of each node's listener.
+pub async fn brokers(client: &Client) -> Result<BTreeMap<NodeId, String>, LeaseError> {
+    let leases = client.leases_with_prefix(BROKER_LEASE_PREFIX).await?;
+    Ok(Leases::new(leases).of(DEFAULT).clone())
+}
+
+/// `None` unless a client could connect to it.
+pub(crate) fn split_address(address: &str) -> Option<(String, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    let (host, port) = (host.trim_matches(['[', ']']), port.parse().ok()?);
+    let is_wildcard = host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
+    (!host.is_empty() && !is_wildcard && port != 0).then(|| (host.to_owned(), port))
+}
+
+/// A node's id as a Kafka broker.
+#[must_use]
+pub fn broker_number(node: NodeId) -> i32 {
+    (node.0 % 1_000_000_000) as i32
+}
+
+pub(crate) fn broker_id(node: NodeId) -> BrokerId {
+    BrokerId(broker_number(node))
+}
+
+pub(crate) fn is_up(status: &ClusterStatus, id: NodeId) -> bool {
+    let mut nodes = status.nodes.iter();
+    nodes.any(|node| node.id == id && node.fault.is_none())
+}
+
+/// A replica that has not reported yet belongs to a new log, and counts as in sync. One that is being
+/// removed stays in sync until it has left.
+pub(crate) fn is_in_sync(status: &ClusterStatus, log: &Log, node: NodeId) -> bool {
+    let state = status.logs.get(&log.name);
+    let state = state.and_then(|it| it.replicas.get(&node));
+    is_up(status, node)
+        && state.map_or(log.voters.contains(&node), |it| {
+            matches!(it, ReplicaState::Leader | ReplicaState::Follower)
+        })
+}
+
+/// Whether the log has no leader, and too few usable voters to elect one.
+pub(crate) fn lacks_quorum(status: &ClusterStatus, log: &Log) -> bool {
+    let Some(state) = status.logs.get(&log.name).filter(|it| it.leader.is_none()) else {
+        return false;
+    };
+    let can_vote = |node: &&NodeId| {
+        is_up(status, **node) && state.replicas.get(node) != Some(&ReplicaState::Unsure)
+    };
+    2 * log.voters.iter().filter(can_vote).count() <= log.voters.len()
+}
+
+impl Cluster {
+    /// Keeps a port's address published.
+    pub(crate) async fn register(&self, port: &Port) {
+        let (client, address) = (&self.client, &port.advertised());
+        let name = match &*port.name {
+            DEFAULT => format!("{BROKER_LEASE_PREFIX}{}", self.node()),
+            name => format!("{PORT_LEASE_PREFIX}{name}/{}", self.node()),
+        };
+        loop {
+            match client
+                .acquire_unmanaged_lease(&name, address, BROKER_TTL)
+                .await
+            {
+                Ok(_) => sleep(BROKER_TTL / 3).await,
+                // This node had another address before its restart.
+                Err(LeaseError::Refused(LeaseRefusal::Held(old))) => {
+                    drop(client.release_lease(&name, Owner::Token(old.token)).await);
+                }
+                Err(_) => {}
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Runs the queries that [`view`](Self::view) asks for.
+    pub(crate) async fn run_surveys(&self) {
+        let status = async |_| Rc::new(self.client.cluster_status().await);
+        // Without a catalog quorum, the last known leases stay in use.
+        let leases = async |previous: Option<_>| {
+            let leases = self.client.leases_with_prefix(KAFKA_LEASE_PREFIX);
+            match timeout(CATALOG_TIMEOUT, leases).await {
+                Ok(Ok(leases)) => Rc::new(Leases::new(leases)),
+                _ => previous.unwrap_or_default(),
+            }
+        };
+        tokio::join!(
+            self.survey.status.run(status),
+            self.survey.leases.run(leases)
+        );
+    }
+
+    pub(crate) async fn view(&self) -> View {
+        self.view_from(&self.shared.default_port).await
+    }
+
+    /// The cluster as a client of this port sees it.
+    pub(crate) async fn view_from(&self, port: &Port) -> View {
+        let Survey { status, leases } = &self.survey;
+        let (status, leases) = tokio::join!(status.get(STATUS_WAIT), leases.get(LEASES_WAIT));
+        self.view_of(port, status, &leases)
+    }
+
+    /// A view that may be [`AGE_MAX`] old.
+    pub(crate) async fn recent_view(&self) -> View {
+        match (self.survey.status.recent(), self.survey.leases.recent()) {
+            (Some(status), Some(leases)) => {
+                self.view_of(&self.shared.default_port, status, &leases)
+            }
+            _ => self.view().await,
+        }
+    }
+
+    fn view_of(&self, port: &Port, status: Rc<ClusterStatus>, leases: &Leases) -> View {
+        let brokers = (leases.of(&port.name).iter())
+            .filter(|(node, _)| is_up(&status, **node))
+            .chain([(&self.node(), &port.advertised())])
+            .filter_map(|(node, address)| Some((*node, split_address(address)?)))
+            .collect();
+        View {
+            coordinator: leases.coordinator,
+            status,
+            brokers,
+        }
+    }
+
+    /// Whether a recent survey found the log without a quorum. If so, another one is started.
+    pub(crate) fn is_leaderless(&self, log: &str) -> bool {
+        // A survey that this node did not answer itself says nothing about the others.
+        let status = self
+            .survey
+            .status
+            .recent()
+            .filter(|it| is_up(it, self.node()));
+        let is_leaderless = status.is_some_and(|status| {
+            let (group, topology) = (self.client.log_id(log), self.topology());
+            let log = group.and_then(|group| topology.logs.get(&group));
+            log.is_some_and(|log| lacks_quorum(&status, log))
+        });
+        if is_leaderless {
+            self.survey.status.wanted.notify_one();
+        }
+        is_leaderless
+    }
+
+    /// Waits for a request to a log, but gives up once the log is found without a quorum.
+    pub(crate) async fn unless_leaderless<T>(
+        &self,
+        log: &str,
+        request: impl Future<Output = T>,
+    ) -> Option<T> {
+        let leaderless = async {
+            while !self.is_leaderless(log) {
+                sleep(QUORUM_CHECK_INTERVAL).await;
+                self.survey.status.get(STATUS_WAIT).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            result = request => Some(result),
+            () = leaderless => None,
+        }
+    }
+}

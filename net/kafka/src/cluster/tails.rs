@@ -1,0 +1,176 @@
+//! One long poll per log and isolation level, shared by all consumers that wait at its end. An idle
+//! partition thus costs a fetch no read, and no connection holds records between its requests.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::Either;
+use ringwood_core::client::Isolation;
+use ringwood_core::id::GroupId;
+use ringwood_net::client::{Client, FetchError, Page, ReadRequest};
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::follower::Follower;
+use super::partition::{Partition, request};
+use crate::metrics::Counters;
+
+/// What a poll reads. A consumer reads any more itself.
+const POLL_SIZE: usize = 64 << 10;
+const POLL_WAIT: Duration = Duration::from_secs(1);
+
+/// A partition's position in its request, and the new records. `None` if the poll has ended without them.
+pub(crate) type Arrival = (usize, Option<Rc<Page>>);
+
+/// A log, and how it is read.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Source {
+    pub(crate) log: GroupId,
+    pub(crate) isolation: Isolation,
+    /// From this node's replica instead of the leader's.
+    pub(crate) is_local: bool,
+}
+
+/// What a response reports about a partition.
+#[derive(Clone, Copy)]
+pub(crate) struct Offsets {
+    pub(crate) first: Option<u64>,
+    pub(crate) stable_end: u64,
+    pub(crate) end: u64,
+}
+
+impl Offsets {
+    pub(crate) fn of(read: &Page) -> Self {
+        Self {
+            first: Some(read.bounds.start),
+            stable_end: read.bounds.stable_end,
+            end: read.bounds.end,
+        }
+    }
+
+    /// Where a consumer has to wait.
+    pub(crate) fn readable_end(self, isolation: Isolation) -> u64 {
+        match isolation {
+            Isolation::Committed => self.stable_end,
+            _ => self.end,
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Tails {
+    client: Client,
+    pub(crate) follower: Follower,
+    by_log: Rc<RefCell<BTreeMap<Source, Tail>>>,
+}
+
+struct Tail {
+    offsets: Offsets,
+    /// Where the poll waits.
+    from: u64,
+    waiters: Vec<(UnboundedSender<Arrival>, usize)>,
+    /// A consumer has asked for it during the present poll.
+    is_used: bool,
+}
+
+impl Tails {
+    pub(crate) fn new(client: &Client, counters: &Arc<Counters>) -> Self {
+        Self {
+            client: client.clone(),
+            follower: Follower::new(client, counters),
+            by_log: Rc::default(),
+        }
+    }
+
+    /// Starts a read at once.
+    pub(crate) fn read(
+        &self,
+        log: &str,
+        source: Source,
+        request: ReadRequest,
+    ) -> impl Future<Output = Result<Page, FetchError>> + use<> {
+        let partition = Partition::new(&self.client, log, source.log);
+        match source.is_local {
+            true => Either::Left(self.follower.read(partition, request)),
+            false => Either::Right(partition.read(request)),
+        }
+    }
+
+    /// The log's offsets, if a poll is waiting at offset `next`.
+    pub(crate) fn offsets(&self, source: Source, next: u64) -> Option<Offsets> {
+        let mut by_log = self.by_log.borrow_mut();
+        let tail = by_log.get_mut(&source)?;
+        tail.is_used = true;
+        (tail.from == next).then_some(tail.offsets)
+    }
+
+    /// Starts a poll at the end of these offsets, unless the log has one.
+    pub(crate) fn follow(&self, log: &str, source: Source, offsets: Offsets) {
+        self.by_log.borrow_mut().entry(source).or_insert_with(|| {
+            let from = offsets.readable_end(source.isolation);
+            tokio::task::spawn_local(self.clone().poll(log.to_owned(), source, from));
+            Tail {
+                offsets,
+                from,
+                waiters: Vec::new(),
+                is_used: false,
+            }
+        });
+    }
+
+    /// Sends one arrival to `waiter`. Returns false if no poll would see the record at offset `next`.
+    pub(crate) fn subscribe(
+        &self,
+        source: Source,
+        next: u64,
+        waiter: &UnboundedSender<Arrival>,
+        position: usize,
+    ) -> bool {
+        let mut by_log = self.by_log.borrow_mut();
+        let Some(tail) = by_log.get_mut(&source).filter(|it| it.from <= next) else {
+            return false;
+        };
+        if tail.waiters.len() == tail.waiters.capacity() {
+            tail.waiters.retain(|(waiter, _)| !waiter.is_closed());
+        }
+        tail.waiters.push((waiter.clone(), position));
+        true
+    }
+
+    /// Ends when it fails, when its consumers are gone, or when they have fallen behind.
+    async fn poll(self, log: String, source: Source, mut from: u64) {
+        let (partition, isolation) = (
+            Partition::new(&self.client, &log, source.log),
+            source.isolation,
+        );
+        loop {
+            let mut request = request(from, POLL_SIZE, isolation);
+            request.wait = POLL_WAIT;
+            // Each consumer reads a large record itself, within the memory budget.
+            let read = self.read(&log, source, request).await.ok();
+            let read = read.filter(|it| it.fragments().is_none() && partition.is_current());
+            let mut by_log = self.by_log.borrow_mut();
+            let tail = by_log.get_mut(&source).expect("only this task removes it");
+            tail.waiters.retain(|(waiter, _)| !waiter.is_closed());
+            let is_idle = read
+                .as_ref()
+                .is_some_and(|it| it.parts().is_ok_and(<[_]>::is_empty));
+            let is_wanted = !tail.waiters.is_empty() || is_idle && tail.is_used;
+            let read = read.map(Rc::new);
+            if !is_idle {
+                for (waiter, position) in tail.waiters.drain(..) {
+                    let _ = waiter.send((position, read.clone()));
+                }
+            }
+            let Some(read) = read.filter(|_| is_wanted) else {
+                by_log.remove(&source);
+                return;
+            };
+            let offsets = Offsets::of(&read);
+            from = from.max(offsets.readable_end(isolation));
+            (tail.offsets, tail.from, tail.is_used) = (offsets, from, false);
+        }
+    }
+}

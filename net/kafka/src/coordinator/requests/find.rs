@@ -1,0 +1,101 @@
+//! FindCoordinator.
+
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use kafka_protocol::messages::FindCoordinatorResponse;
+use kafka_protocol::messages::find_coordinator_response::Coordinator as Found;
+use ringwood_core::topology::{KAFKA_GROUPS_LOG, Level};
+use ringwood_net::client::admin::LogOptions;
+use tokio::time::timeout;
+
+use crate::CATALOG_TIMEOUT;
+use crate::cluster::survey::{NO_BROKER, View, broker_id, is_up};
+use crate::coordinator::Coordinator;
+use crate::port::{DEFAULT, Port};
+use crate::security::access::{Operation, User};
+use crate::wire::{Code, Error, status, text};
+
+/// How long FindCoordinator waits for a new coordinator. librdkafka may not ask again for a second.
+const SUCCESSOR_WAIT: Duration = Duration::from_millis(500);
+
+impl Coordinator {
+    /// Waits a while for a coordinator that is not about to be replaced. librdkafka reports an error to its
+    /// program if the coordinator has moved before it fetches the first offsets.
+    async fn await_coordinator(&self, port: &Port) -> View {
+        let follows_leader = self.cluster.topology().level >= Level::V3;
+        if follows_leader && self.cluster.client().log_id(KAFKA_GROUPS_LOG).is_none() {
+            let create =
+                (self.cluster.client()).create_logs([KAFKA_GROUPS_LOG], LogOptions::default());
+            let _ = timeout(CATALOG_TIMEOUT, create).await;
+            self.cluster.refresh().await;
+        }
+        let start = Instant::now();
+        loop {
+            let view = self.cluster.view_from(port).await;
+            let leader = (view.status.logs.get(KAFKA_GROUPS_LOG)).and_then(|it| it.leader);
+            let stays = |it| leader == view.coordinator || !view.brokers.contains_key(&it);
+            let is_settled = !follows_leader || leader.is_some_and(stays);
+            if is_settled && view.coordinator().is_some() || start.elapsed() > SUCCESSOR_WAIT {
+                return view;
+            }
+        }
+    }
+
+    pub(crate) async fn find_coordinator(
+        &self,
+        peer: IpAddr,
+        user: &User,
+        version: i16,
+        kind: i8,
+        keys: Vec<String>,
+    ) -> FindCoordinatorResponse {
+        let port = &*user.port;
+        let is_served = match kind {
+            0 => Ok(()),
+            1 => self.check_transactions_enabled(peer),
+            _ => Err(Error::new(
+                Code::InvalidRequest,
+                "only groups and transactions have a coordinator",
+            )),
+        };
+        let view = match is_served {
+            Ok(()) => self.await_coordinator(port).await,
+            Err(_) => self.cluster.view_from(port).await,
+        };
+        let (found, name) = (view.coordinator(), &port.name);
+        let is_running = (view.coordinator)
+            .is_some_and(|it| is_up(&view.status, it) && self.cluster.survey().has_listener(it));
+        if found.is_none() && is_running && name != DEFAULT {
+            let cause =
+                format!("the coordinator's node has no listener '{name}'; give it to all nodes");
+            self.log.report(peer, &cause);
+        }
+        let found = is_served.and(found.ok_or(Code::CoordinatorNotAvailable.into()));
+        let answer = |key: &String| {
+            let allowed = match kind {
+                0 if !user.has_grants() => user.check_group(Operation::Describe, key),
+                1 if !user.has_grants() => user.check_transactional_id(Operation::Describe, key),
+                _ => Ok(()),
+            };
+            let found = allowed.map_err(Error::from).and(found.clone());
+            let mut it = Found::default().with_node_id(NO_BROKER).with_port(-1);
+            (it.error_code, it.error_message) = status(&found);
+            if let Ok((node, (host, port))) = found {
+                (it.node_id, it.host, it.port) = (broker_id(*node), text(host), (*port).into());
+            }
+            it.with_key(text(key))
+        };
+        let response = FindCoordinatorResponse::default();
+        if version >= 4 {
+            return response.with_coordinators(keys.iter().map(answer).collect());
+        }
+        let it = answer(&keys[0]);
+        response
+            .with_error_code(it.error_code)
+            .with_error_message(it.error_message)
+            .with_node_id(it.node_id)
+            .with_host(it.host)
+            .with_port(it.port)
+    }
+}

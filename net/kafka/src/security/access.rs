@@ -1,0 +1,293 @@
+//! A user's rights. The listener's own client may do everything, so each handler checks them.
+//!
+//! A `check` method records a denial in the audit trail. Those that return `bool` do not, and filter lists.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use ringwood_core::catalog::access::acl::{Acl, CLUSTER_NAME};
+pub(crate) use ringwood_core::catalog::access::acl::{Kind, Operation};
+use ringwood_core::catalog::access::{
+    Certificate, Direction, Need, Policy, Principal, Quota, Verifier,
+};
+use ringwood_net::client::Client;
+use ringwood_net::security::Security;
+use ringwood_net::security::audit::{self, Actor};
+
+use self::Operation::{
+    Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs, IdempotentWrite,
+    Read, Write,
+};
+use crate::budget::Owner;
+use crate::port::Port;
+use crate::topic::names::OFFSETS_TOPIC;
+use crate::wire::Code;
+
+/// What a client has logged in with.
+#[derive(Clone)]
+pub(crate) enum Proof {
+    /// Plaintext, or a token.
+    None,
+    Certificate(Certificate),
+    Scram(Verifier),
+    Plain(Verifier),
+}
+
+impl Proof {
+    /// Whether it has been neither revoked nor replaced.
+    fn holds(&self, policy: &Policy, principal: &Principal) -> bool {
+        match (self, principal) {
+            (Self::Certificate(it), _) => !policy.is_revoked(it.id),
+            (Self::Scram(it), Principal::User(name)) => {
+                policy.verifier(name, &it.mechanism) == Some(it)
+            }
+            (Self::Plain(it), Principal::User(name)) => policy.latest_verifier(name) == Some(it),
+            _ => true,
+        }
+    }
+}
+
+/// An authenticated client. Every check uses the grants and ACLs of that moment.
+#[derive(Clone)]
+pub(crate) struct User {
+    pub(crate) principal: Arc<Principal>,
+    pub(crate) owner: Owner,
+    /// Numbers the connections in the order of their logins.
+    pub(crate) connection: u64,
+    /// Where it has connected.
+    pub(crate) port: Arc<Port>,
+    /// The [`Policy::serial`] under which its credentials were checked.
+    serial: Option<u64>,
+    /// With whether a check has found that it no longer holds.
+    proof: Arc<(Proof, AtomicBool)>,
+    actor: Arc<Actor>,
+    security: Security,
+}
+
+/// Who a client is in the audit trail.
+pub(crate) fn actor(principal: Option<&Principal>, peer: IpAddr) -> Actor {
+    Actor::new("kafka", principal, Some(peer))
+}
+
+/// An "authorized operations" field.
+fn bits(operations: &[Operation], is_allowed: impl Fn(Operation) -> bool) -> i32 {
+    let all = operations
+        .iter()
+        .chain(&[Describe, DescribeConfigs, AlterConfigs]);
+    all.filter(|it| is_allowed(**it))
+        .map(|it| i32::from(it.bit()))
+        .sum()
+}
+
+impl User {
+    pub(crate) fn new(
+        principal: Principal,
+        serial: Option<u64>,
+        proof: Proof,
+        peer: IpAddr,
+        port: &Arc<Port>,
+        security: &Security,
+    ) -> Self {
+        static LOGIN_COUNT: AtomicU64 = AtomicU64::new(0);
+        Self {
+            connection: LOGIN_COUNT.fetch_add(1, Ordering::Relaxed),
+            owner: match &principal {
+                Principal::User(name) => Owner::User(name.as_str().into()),
+                _ => Owner::Anonymous,
+            },
+            serial,
+            proof: Arc::new((proof, AtomicBool::new(false))),
+            actor: Arc::new(actor(Some(&principal), peer)),
+            principal: Arc::new(principal),
+            port: Arc::clone(port),
+            security: security.clone(),
+        }
+    }
+
+    fn test(&self, test: impl FnOnce(&Policy, &Principal) -> bool) -> bool {
+        if *self.principal == Principal::Anonymous {
+            return true;
+        }
+        let policy = self.security.policy();
+        let is_replaced =
+            matches!(&*self.principal, Principal::User(it) if policy.serial(it) != self.serial);
+        if !is_replaced && !self.proof.0.holds(&policy, &self.principal) {
+            self.proof.1.store(true, Ordering::Relaxed);
+            return false;
+        }
+        !is_replaced && test(&policy, &self.principal)
+    }
+
+    /// Call it between reading records and checking the right to them. Clients retry after its error.
+    pub(crate) async fn await_revocations(&self) -> Result<(), Code> {
+        let is_current = self.security.await_revocations(&self.principal).await;
+        is_current.then_some(()).ok_or(Code::NotLeaderOrFollower)
+    }
+
+    /// Whether a check has failed for its old password or certificate. The client may have a new one, and
+    /// would take a denial as final, so it gets no reply.
+    pub(crate) fn must_log_in_again(&self) -> bool {
+        self.proof.1.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn report_denial(&self, what: impl std::fmt::Display) {
+        self.security.audit(audit::Kind::Denial, &self.actor, what);
+    }
+
+    /// For a change that does not pass through the catalog.
+    pub(crate) fn report_change(&self, what: impl std::fmt::Display) {
+        self.security.audit(audit::Kind::Change, &self.actor, what);
+    }
+
+    fn require(
+        &self,
+        is_allowed: bool,
+        operation: Operation,
+        kind: Kind,
+        name: &str,
+    ) -> Result<(), Code> {
+        if is_allowed {
+            return Ok(());
+        }
+        self.report_denial(Acl {
+            user: "",
+            kind,
+            name,
+            is_prefix: false,
+            operation,
+        });
+        Err(match kind {
+            Kind::Topic => Code::TopicAuthorizationFailed,
+            Kind::Group => Code::GroupAuthorizationFailed,
+            Kind::Cluster => Code::ClusterAuthorizationFailed,
+            Kind::TransactionalId => Code::TransactionalIdAuthorizationFailed,
+        })
+    }
+
+    /// A handle whose changes the catalog checks and records as this user's.
+    pub(crate) fn client(&self, own: &Client) -> Client {
+        own.on_behalf_of(&self.principal)
+            .for_kafka_client(&self.actor)
+    }
+
+    pub(crate) fn security(&self) -> &Security {
+        &self.security
+    }
+
+    /// `None` also once it has no rights, so that its request waits no longer.
+    pub(crate) fn quota(&self, direction: Direction, client: &str) -> Option<Quota> {
+        let quota = (self.security.policy()).quota(direction, &self.principal, client);
+        quota.filter(|_| self.has_rights())
+    }
+
+    /// Whether it has any grant or ACL.
+    pub(crate) fn has_rights(&self) -> bool {
+        self.test(Policy::permits_login)
+    }
+
+    /// Any grant allows some requests for which Kafka has ACLs.
+    pub(crate) fn has_grants(&self) -> bool {
+        self.test(|policy, it| policy.allows(it, Need::Status))
+    }
+
+    pub(crate) fn is_admin(&self) -> bool {
+        self.test(|policy, it| policy.allows(it, Need::Admin))
+    }
+
+    pub(crate) fn may(&self, operation: Operation, kind: Kind, name: &str) -> bool {
+        self.test(|policy, it| policy.permits(it, operation, kind, name))
+    }
+
+    pub(crate) fn check(&self, operation: Operation, kind: Kind, name: &str) -> Result<(), Code> {
+        self.require(self.may(operation, kind, name), operation, kind, name)
+    }
+
+    /// Of the grants, only `admin` on the cluster counts.
+    pub(crate) fn on_cluster(&self, operation: Operation) -> bool {
+        self.test(|policy, it| policy.permits_by_acl(it, operation, Kind::Cluster, CLUSTER_NAME))
+    }
+
+    pub(crate) fn check_cluster(&self, operation: Operation) -> Result<(), Code> {
+        self.require(
+            self.on_cluster(operation),
+            operation,
+            Kind::Cluster,
+            CLUSTER_NAME,
+        )
+    }
+
+    /// For what any grant allows on the cluster.
+    pub(crate) fn check_status(&self, operation: Operation) -> Result<(), Code> {
+        self.check(operation, Kind::Cluster, CLUSTER_NAME)
+    }
+
+    pub(crate) fn check_idempotence(&self) -> Result<(), Code> {
+        match self.test(Policy::permits_some_write) {
+            true => Ok(()),
+            false => self.check_status(IdempotentWrite),
+        }
+    }
+
+    pub(crate) fn on_topic(&self, operation: Operation, topic: &str) -> bool {
+        self.may(operation, Kind::Topic, topic)
+    }
+
+    /// Topics can also be created and deleted by an ACL on the cluster.
+    pub(crate) fn check_topic(&self, operation: Operation, topic: &str) -> Result<(), Code> {
+        match operation {
+            Create | Delete if self.on_cluster(operation) => Ok(()),
+            _ => self.check(operation, Kind::Topic, topic),
+        }
+    }
+
+    pub(crate) fn sees_offsets(&self, topic: &str) -> bool {
+        self.test(|policy, it| policy.permits_offsets(it, topic))
+    }
+
+    pub(crate) fn check_offsets(&self, topic: &str) -> Result<(), Code> {
+        self.require(self.sees_offsets(topic), Describe, Kind::Topic, topic)
+    }
+
+    /// Whether it may read or describe the view of groups, whose records are filtered too.
+    pub(crate) fn on_view(&self, operation: Operation) -> bool {
+        self.has_grants() || self.on_topic(operation, OFFSETS_TOPIC)
+    }
+
+    pub(crate) fn on_group(&self, operation: Operation, group: &str) -> bool {
+        self.may(operation, Kind::Group, group)
+    }
+
+    pub(crate) fn check_group(&self, operation: Operation, group: &str) -> Result<(), Code> {
+        self.check(operation, Kind::Group, group)
+    }
+
+    pub(crate) fn check_transactional_id(
+        &self,
+        operation: Operation,
+        id: &str,
+    ) -> Result<(), Code> {
+        self.check(operation, Kind::TransactionalId, id)
+    }
+
+    pub(crate) fn topic_operations(&self, topic: &str) -> i32 {
+        bits(&[Read, Write, Create, Delete, Alter], |it| {
+            self.on_topic(it, topic)
+        })
+    }
+
+    pub(crate) fn view_operations(&self) -> i32 {
+        bits(&[Read], |it| it != AlterConfigs && self.on_view(it))
+    }
+
+    pub(crate) fn group_operations(&self, group: &str) -> i32 {
+        bits(&[Read, Delete], |it| self.on_group(it, group))
+    }
+
+    pub(crate) fn cluster_operations(&self) -> i32 {
+        let may = |it| self.may(it, Kind::Cluster, CLUSTER_NAME);
+        bits(&[Create, Alter, ClusterAction, IdempotentWrite], |it| {
+            may(Describe) && may(it)
+        })
+    }
+}

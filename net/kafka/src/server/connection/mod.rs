@@ -1,0 +1,536 @@
+//! One client connection. Replies leave in the order of the requests. A Produce request starts as
+//! soon as it arrives; any other is decoded only in its turn.
+
+mod enlist;
+mod incoming;
+
+use std::cell::Cell;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_protocol::messages::{ApiKey, BrokerId};
+use kafka_protocol::protocol::StrBytes;
+use ringwood_net::security::{Principal, handshake_failure};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
+use tokio::net::TcpStream;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use self::enlist::Enlisted;
+use self::incoming::Incoming;
+use crate::api::fetch::Fetcher;
+use crate::api::offsets_topic::fetch_with_view;
+use crate::api::produce::{Producer, Submitted};
+use crate::budget::throttle::{HEAD_SIZE, Metered, classify};
+use crate::budget::{Charge, ELEMENT_SIZE, Owner};
+use crate::cluster::survey::broker_id;
+use crate::port::{Method, Port};
+use crate::security::access::User;
+use crate::security::login::{Login, Reply};
+use crate::server::Broker;
+use crate::server::dispatch::{api_versions, is_change};
+use crate::server::stalls::Announced;
+use crate::wire::reader::Reader;
+use crate::wire::request::{self, Header, Query, Request};
+use crate::wire::slices::Slices;
+use crate::wire::{self, encode};
+
+const REQUEST_SIZE_MAX: usize = 32 << 20;
+/// The bytes of requests that a connection may hold outside the budget, so that heartbeats always
+/// get through. It also limits a request before the login.
+const ALLOWANCE: usize = 4 << 10;
+/// The limit for the request that carries a token, which may list many groups.
+const TOKEN_REQUEST_SIZE_MAX: usize = 32 << 10;
+/// Requests that are read ahead of the replies.
+const PIPELINE_COUNT_MAX: usize = 16;
+/// How long a client may hold scarce memory with a half-sent request or an unread reply. With its
+/// default settings, it has given up on the request by then.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Kafka's default.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// For the TLS handshake and the login together.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The content type of a TLS handshake record. No request is large enough to start with it.
+const HANDSHAKE_RECORD: u8 = 0x16;
+
+struct Connection<'a> {
+    broker: &'a Broker,
+    peer: IpAddr,
+    port: Arc<Port>,
+    allowance: Semaphore,
+    /// A request may be waiting for its quota, so the connection is not idle.
+    is_admitting: Cell<bool>,
+}
+
+/// A request that waits for its turn.
+struct Queued<'a> {
+    received_at: Instant,
+    metered: Option<Metered>,
+    header: Header,
+    work: Work,
+    owner: Owner,
+    memory: (Option<SemaphorePermit<'a>>, Charge),
+}
+
+enum Work {
+    Produce(Submitted),
+    Sasl(Reply),
+    ApiVersions,
+    Query(Reader, User),
+}
+
+/// Serves a connection, and closes it unless it authenticates in time.
+pub(super) async fn serve(
+    broker: &Broker,
+    stream: TcpStream,
+    peer: IpAddr,
+    port: Arc<Port>,
+    is_pending: Rc<Cell<bool>>,
+) {
+    let login = Login::new(&broker.gate, peer, port, Rc::clone(&is_pending));
+    let overdue = async {
+        sleep(LOGIN_TIMEOUT).await;
+        is_pending.get()
+    };
+    tokio::select! {
+        _ = accept(broker, stream, login) => {}
+        true = overdue => {}
+    }
+}
+
+/// Starts TLS if the client does, and then serves the connection.
+async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login<'_>) -> Option<()> {
+    let _ = stream.set_nodelay(true);
+    let (security, mut first) = (broker.gate.security(), [0]);
+    let config = login.port.server_config(security);
+    if config.is_some() {
+        stream
+            .peek(&mut first)
+            .await
+            .ok()
+            .filter(|count| *count > 0)?;
+    }
+    let (reader, writer) = stream.split();
+    let incoming = &Incoming(reader.into());
+    match config {
+        Some(config) if first == [HANDSHAKE_RECORD] => {
+            let stream = tokio::io::join(incoming, writer);
+            let accepted = Box::pin(TlsAcceptor::from(config).accept(stream)).await;
+            let stream = accepted
+                .map_err(|error| handshake_failure(&error).map(|cause| login.report(&cause)))
+                .ok()?;
+            login.is_encrypted = true;
+            if login.port.accepts(Method::Certificate, security) {
+                security.await_policy().await;
+                let chain = stream.get_ref().1.peer_certificates();
+                let (principal, certificate) = security.holder(chain.unwrap_or_default()).unzip();
+                login.set_principal(principal, certificate);
+            }
+            let (reader, writer) = tokio::io::split(stream);
+            serve_requests(broker, incoming, reader, writer, login).await;
+        }
+        _ if login.port.accepts(Method::Plaintext, security) => {
+            login.set_principal(Some(Principal::Anonymous), None);
+            serve_requests(broker, incoming, incoming, writer, login).await;
+        }
+        _ => {
+            login.report("plaintext was sent to a port that requires TLS; set security.protocol to SSL or SASL_SSL");
+            // A fatal `unexpected_message` alert. Clients recognise it, and suggest TLS.
+            let _ = stream.try_read(&mut [0; 1024]);
+            let _ = stream.try_write(&[0x15, 3, 3, 0, 2, 2, 10]);
+        }
+    }
+    Some(())
+}
+
+/// Any protocol error closes the connection, as it does in Kafka.
+async fn serve_requests(
+    broker: &Broker,
+    incoming: &Incoming<'_>,
+    reader: impl AsyncRead + Unpin,
+    writer: impl AsyncWrite + Unpin,
+    login: Login<'_>,
+) {
+    let connection = Connection {
+        broker,
+        peer: login.peer,
+        port: Arc::clone(&login.port),
+        allowance: Semaphore::new(ALLOWANCE),
+        is_admitting: Cell::new(false),
+    };
+    let (queue, queued) = mpsc::channel(PIPELINE_COUNT_MAX);
+    let (connected, disconnected) = oneshot::channel::<()>();
+    let receive = async {
+        connection.receive(incoming, reader, login, queue).await;
+        drop(connected);
+        // The client may have closed only its own direction.
+        sleep(TRANSFER_TIMEOUT).await;
+    };
+    tokio::select! {
+        biased;
+        () = receive => {}
+        _ = connection.reply(writer, queued, disconnected) => {}
+    }
+}
+
+impl Connection<'_> {
+    /// Logs why the connection is closed.
+    fn refuse<T>(&self, cause: &str) -> Option<T> {
+        self.broker
+            .log
+            .report(self.peer, &format!("closed the connection: {cause}"));
+        None
+    }
+
+    fn decode(&self, header: &Header, body: &mut Reader) -> Option<Request> {
+        request::decode(header.key, body).or_else(|| {
+            let Header { key, version, .. } = header;
+            self.refuse(&format!(
+                "{key:?} version {version} is malformed, or has too many elements"
+            ))
+        })
+    }
+
+    async fn receive<'a>(
+        &'a self,
+        incoming: &Incoming<'_>,
+        reader: impl AsyncRead + Unpin,
+        mut login: Login<'_>,
+        queue: mpsc::Sender<Box<Queued<'a>>>,
+    ) -> Option<()> {
+        let (broker, mut producer) = (self.broker, Producer::new(&self.broker.budget));
+        let (mut enlisted, mut produced) = (Enlisted::default(), None);
+        let mut reader = BufReader::with_capacity(ALLOWANCE, reader);
+        loop {
+            let size = reader.read_u32().await.ok()? as usize;
+            // A connection has one such request at a time, and holds it outside the budget.
+            let is_token = login.awaits_token();
+            if is_token && size > TOKEN_REQUEST_SIZE_MAX {
+                return self.refuse("its token exceeds 32 KiB");
+            }
+            if size > ALLOWANCE && !is_token {
+                login.user()?;
+            }
+            if size > REQUEST_SIZE_MAX {
+                return self
+                    .refuse("the request exceeds 32 MiB, or is not a plaintext Kafka request");
+            }
+            let owner = login.owner().unwrap_or(Owner::Anonymous);
+            let head = &mut [0; HEAD_SIZE][..size.min(HEAD_SIZE)];
+            self.transfer(&owner, 0, reader.read_exact(head)).await?;
+            login.on_request(head, size);
+            let (mut metered, mut was_held) = (None, false);
+            if let Some((direction, client)) = classify(head).filter(|_| !is_token) {
+                let (user, start) = (login.user()?, Instant::now());
+                self.is_admitting.set(true);
+                metered = broker
+                    .throttle
+                    .meter(
+                        direction,
+                        (&user.owner, &client),
+                        || user.quota(direction, &client),
+                        size,
+                        &mut produced,
+                    )
+                    .await;
+                // A wait takes at least a tick of the timer. Lookups alone must not add up.
+                let held = start.elapsed();
+                if held.as_millis() > 0 {
+                    producer.on_held(held);
+                    login.held += held;
+                    was_held = true;
+                }
+            }
+            let reserved = if is_token { size.min(ALLOWANCE) } else { size };
+            let mut memory = self.reserve(reserved, login.owner().as_ref()).await?;
+            let bytes = self
+                .transfer(&owner, size, read_exact(head.chain(&mut reader), size))
+                .await?;
+            let received_at = Instant::now();
+            let (header, mut body) =
+                request::decode_header(bytes).map_or_else(|cause| self.refuse(&cause), Some)?;
+            if is_token && header.key != ApiKey::SaslAuthenticate {
+                return self.refuse("it sent another request during its login");
+            }
+            let work = match header.key {
+                ApiKey::ApiVersions => Work::ApiVersions,
+                ApiKey::Produce | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
+                    match self.decode(&header, &mut body)? {
+                        // Its client has given up on it, and may have sent it again.
+                        Request::Produce(it)
+                            if was_held && it.acks != 0 && incoming.is_closed() =>
+                        {
+                            return None;
+                        }
+                        Request::Produce(mut request) => {
+                            request.follows_leaders &=
+                                broker.cluster.survey().is_everywhere(&self.port.name);
+                            let user = login.user()?;
+                            let elements = body.element_count() * ELEMENT_SIZE;
+                            memory.1.set(size + elements);
+                            let submit = async {
+                                let added = enlisted.add(broker, user, &request).await;
+                                producer.submit(&broker.cluster, user, request, added).await
+                            };
+                            let submitted = Box::pin(submit).await;
+                            memory.1.set(elements);
+                            Work::Produce(submitted)
+                        }
+                        Request::Sasl(request) => {
+                            let reply = login.on_sasl(header.version, request);
+                            Work::Sasl(Box::pin(reply).await?)
+                        }
+                        Request::Query(_) => return None,
+                    }
+                }
+                _ => Work::Query(body, login.user()?.clone()),
+            };
+            let queued = Queued {
+                metered,
+                received_at,
+                header,
+                work,
+                owner,
+                memory,
+            };
+            queue.send(Box::new(queued)).await.ok()?;
+            self.is_admitting.set(false);
+        }
+    }
+
+    /// Waits for the memory of a request. Without an owner, it can use only the allowance.
+    async fn reserve(
+        &self,
+        size: usize,
+        owner: Option<&Owner>,
+    ) -> Option<(Option<SemaphorePermit<'_>>, Charge)> {
+        let pool = &self.broker.budget.requests;
+        match owner {
+            Some(owner) if size > self.allowance.available_permits() => {
+                pool.admit(owner).await;
+                Some((None, pool.charge(owner, size)))
+            }
+            _ => {
+                let permit = self.allowance.acquire_many(size as u32).await.ok()?;
+                Some((
+                    Some(permit),
+                    pool.charge(owner.unwrap_or(&Owner::Anonymous), 0),
+                ))
+            }
+        }
+    }
+
+    /// Reads or writes `size` bytes. A slow client is cut off only if others need its memory.
+    async fn transfer<T>(
+        &self,
+        owner: &Owner,
+        size: usize,
+        transfer: impl Future<Output = std::io::Result<T>>,
+    ) -> Option<T> {
+        let stalled = async {
+            let start = Instant::now();
+            sleep(TRANSFER_TIMEOUT).await;
+            while start.elapsed() < IDLE_TIMEOUT
+                && !(size > ALLOWANCE && self.broker.budget.is_scarce(owner))
+            {
+                sleep(Duration::from_secs(1)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            result = transfer => result.ok(),
+            () = stalled => self.refuse("it stalled in a request or reply for over 30 s"),
+        }
+    }
+
+    async fn reply(
+        &self,
+        mut writer: impl AsyncWrite + Unpin,
+        mut queued: mpsc::Receiver<Box<Queued<'_>>>,
+        mut disconnected: oneshot::Receiver<()>,
+    ) -> Option<()> {
+        let (broker, mut announced) = (self.broker, None);
+        let mut fetcher = Fetcher::new(&broker.cluster, &broker.budget, &broker.counters);
+        loop {
+            let next = tokio::select! {
+                biased;
+                next = timeout(IDLE_TIMEOUT, queued.recv()) => match next {
+                    Err(_) if self.is_admitting.get() => continue,
+                    next => next.ok()??,
+                },
+                true = Announced::has_stalled(announced.take()) => return None,
+            };
+            let Queued {
+                metered,
+                received_at,
+                header,
+                work,
+                owner,
+                memory,
+            } = *next;
+            let requests = &self.broker.counters.requests;
+            let count =
+                || requests.record(header.key as i16, header.error.get(), received_at.elapsed());
+            let budget = &self.broker.budget;
+            let mut charge = budget.replies.charge(&owner, 0);
+            let (mut is_last, mut _window) = (false, Vec::new());
+            let frame: Slices = match work {
+                Work::ApiVersions => {
+                    api_versions(&header, self.broker.cluster.topology().level)?.into()
+                }
+                Work::Sasl(reply) => {
+                    is_last = reply.is_failure();
+                    match reply {
+                        Reply::Handshake(response) => encode(&header, response)?.into(),
+                        Reply::Authenticate(response) => encode(&header, response)?.into(),
+                    }
+                }
+                Work::Produce(mut submitted) => {
+                    _window = std::mem::take(&mut submitted.window);
+                    let wants_reply = submitted.wants_reply;
+                    let mut response =
+                        Box::pin(submitted.finish(&self.broker.cluster, &self.broker.gaps)).await;
+                    (response.node_endpoints)
+                        .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
+                    response.throttle_time_ms = metered.map_or(0, |it| {
+                        self.broker
+                            .throttle
+                            .throttle_time(&it, &owner, &header.client)
+                    });
+                    if !wants_reply {
+                        header.error.note(&response);
+                        count();
+                        match header.error.get() {
+                            0 => continue,
+                            // Closing is the only way to tell a producer that wants no reply.
+                            _ => return None,
+                        }
+                    }
+                    encode(&header, response)?.into()
+                }
+                Work::Query(mut body, user) => {
+                    if memory.0.is_none() || !has_small_reply(header.key) {
+                        budget.replies.admit(&owner).await;
+                    }
+                    let size = body.bytes.len();
+                    let Request::Query(query) = self.decode(&header, &mut body)? else {
+                        return None;
+                    };
+                    // These wait for other members, and the groups' share covers their contents.
+                    if !matches!(header.key, ApiKey::JoinGroup | ApiKey::SyncGroup) {
+                        charge.set(size + body.element_count() * ELEMENT_SIZE);
+                    }
+                    drop((body, memory));
+                    announced = Announced::on_query(self.broker, &query);
+                    let answer =
+                        self.answer(&header, query, &user, metered, &mut fetcher, &mut charge);
+                    tokio::select! {
+                        biased;
+                        _ = &mut disconnected, if is_change(header.key) => return None,
+                        frame = Box::pin(answer) => frame.filter(|_| !user.must_log_in_again())?,
+                    }
+                }
+            };
+            count();
+            charge.set(frame.memory_size() + frame.copied.capacity() - frame.copied.len());
+            let write = frame.write(&mut writer);
+            self.transfer(&owner, frame.len(), write).await?;
+            if is_last {
+                return None;
+            }
+        }
+    }
+
+    /// A Fetch replaces `charge` with one for its records.
+    async fn answer(
+        &self,
+        header: &Header,
+        query: Query,
+        user: &User,
+        metered: Option<Metered>,
+        fetcher: &mut Fetcher<'_>,
+        charge: &mut Charge,
+    ) -> Option<Slices> {
+        let Query::Fetch(mut request) = query else {
+            return self
+                .broker
+                .route(header, self.peer, query, user)
+                .await
+                .map(Slices::from);
+        };
+        // A consumer that is sent to a broker that it cannot reach would never get a record.
+        if !self.broker.cluster.survey().is_everywhere(&self.port.name) {
+            (request.follows_leaders, request.rack) = (false, String::new());
+        }
+        if let Some(metered) = &metered {
+            if metered.is_overdue {
+                (request.topics, request.wait) = (Vec::new(), Duration::ZERO);
+            }
+            request.size_max = request.size_max.min(metered.fetch_size_max());
+            request.size_min = request.size_min.min(request.size_max);
+        }
+        let mut records = self.broker.budget.records.charge(&user.owner, 0);
+        let (mut response, slices) = fetch_with_view(
+            &self.broker.cluster,
+            &self.broker.budget,
+            &self.broker.counters,
+            fetcher,
+            user,
+            request,
+            &mut records,
+        )
+        .await;
+        *charge = records;
+        if let Some(mut metered) = metered {
+            metered.charge(slices.iter().map(Slices::len).sum());
+            response.throttle_time_ms =
+                self.broker
+                    .throttle
+                    .throttle_time(&metered, &user.owner, &header.client);
+        }
+        (response.node_endpoints)
+            .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
+        wire::fetch::encode(header, &response, slices)
+    }
+
+    /// Replaces a broker's default address in a hint with that of this port. False if it has none.
+    fn readdress(&self, broker: BrokerId, host: &mut StrBytes, number: &mut i32) -> bool {
+        let survey = self.broker.cluster.survey();
+        let found = survey.find_address(&self.port.name, |node| broker_id(node) == broker);
+        found.is_some_and(|it| {
+            (*host, *number) = (it.0.into(), it.1.into());
+            true
+        })
+    }
+}
+
+/// Whether the reply is about as large as the request.
+fn has_small_reply(key: ApiKey) -> bool {
+    matches!(
+        key,
+        ApiKey::Heartbeat
+            | ApiKey::ConsumerGroupHeartbeat
+            | ApiKey::OffsetCommit
+            | ApiKey::LeaveGroup
+            | ApiKey::FindCoordinator
+            | ApiKey::InitProducerId
+            | ApiKey::AddPartitionsToTxn
+            | ApiKey::AddOffsetsToTxn
+            | ApiKey::TxnOffsetCommit
+            | ApiKey::EndTxn
+    )
+}
+
+async fn read_exact(reader: impl AsyncRead + Unpin, size: usize) -> std::io::Result<Bytes> {
+    let (mut reader, mut bytes) = (reader.take(size as u64), Vec::with_capacity(size));
+    while bytes.len() < size {
+        if reader.read_buf(&mut bytes).await? == 0 {
+            return Err(std::io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(bytes.into())
+}
