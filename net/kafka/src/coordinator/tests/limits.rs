@@ -1,6 +1,6 @@
 //! Large loads, and the limits beyond them.
 
-use super::super::membership::MEMBER_COUNT_MAX;
+use super::super::classic::membership::MEMBER_COUNT_MAX;
 use super::super::quota::GROUP_STATE_MAX;
 use super::*;
 
