@@ -11,8 +11,8 @@ use crate::log::block::batch::{Batch, HEADER_SIZE, header, seal};
 /// The batch attribute for zstd, and zstd's default level.
 const ZSTD: u16 = 4;
 const ZSTD_LEVEL: i32 = 3;
-/// Compression must save this part of an entry to be worth its cost to readers.
-const SAVED_PART_MIN: u64 = 8;
+/// Decompression halves a reader's rate, so it must at least halve the entry too.
+const RATIO_MIN: u64 = 2;
 /// The cleaner's memory has room for this beside two plain copies of a largest record.
 const COMPRESSED_SIZE_MAX: usize = 10 << 20;
 /// The bytes of a record in a batch, beside its key and value.
@@ -30,14 +30,14 @@ impl Append {
         Self::Plain(Box::new(records))
     }
 
-    /// Compresses the records, if that makes them smaller.
+    /// Compresses the records, if that makes them much smaller.
     pub(super) fn smallest(records: [Message; 2]) -> Self {
         let batch = to_batch(&records);
         let sizes = records.iter().map(|it| RECORD_PREFIX_SIZE + it.size());
         let fits = sizes.sum::<usize>() <= APPEND_PAYLOAD_SIZE_MAX;
         let records = fits.then_some(records);
         let plain = records.map_or_else(|| Self::Batch(batch.clone()), Self::plain);
-        let size_max = plain.size() - plain.size() / SAVED_PART_MIN;
+        let size_max = plain.size() / RATIO_MIN;
         compress(&batch, size_max as usize).map_or(plain, Self::Batch)
     }
 

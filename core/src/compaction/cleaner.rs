@@ -9,7 +9,7 @@ use super::manifest::{History, Manifest, Witness};
 use super::marks::Marks;
 use super::run::{Goal, Run, Sizes};
 use super::snapshot::Snapshot;
-use super::{Error, Host, Logs, Offsets};
+use super::{Append, Error, Host, Logs, Offsets};
 use crate::limits::FETCH_SIZE_MAX;
 use crate::topology::{Compaction, Log, Retention};
 
@@ -18,6 +18,10 @@ const BATCH_SIZE: u64 = 4 << 20;
 const BATCH_AGE_MS: u64 = 3_600_000;
 /// Ages are stored this often per time limit, so that a new leader's cleaner need not start again.
 const STORE_COUNT: u64 = 8;
+/// Ages that only delay cleaning are stored once the new records have this many times the manifest's
+/// bytes, not counting as many of those as any small write takes.
+const STORE_WEIGHT: u64 = 4;
+const SMALL_WRITE_SIZE: u64 = 256;
 /// Expired tombstones alone cause at most this many runs per retention period.
 const PURGE_COUNT: u64 = 4;
 /// A run that did not fit is tried again once there is room, or after this time: it may have shrunk.
@@ -59,6 +63,8 @@ pub struct Cleaner {
     /// The main log's records that a run would take, and all of them.
     cleanable: Tally,
     uncleaned: Tally,
+    /// Those whose ages are not stored.
+    undated: Tally,
     shortage: Option<Shortage>,
 }
 
@@ -104,6 +110,7 @@ impl Cleaner {
             appended: Marks::default(),
             cleanable: Tally::default(),
             uncleaned: Tally::default(),
+            undated: Tally::default(),
             shortage: None,
         }
     }
@@ -253,8 +260,7 @@ impl Cleaner {
         manifest: &Manifest,
         has_unfinished_run: bool,
     ) -> Result<Work, Error<L::Cause>> {
-        let (policy, now) = (step.policy, step.host.dates().latest);
-        let settings = &policy.compaction;
+        let settings = &step.policy.compaction;
         let start = self.retained_from(step, manifest).await?;
         let mut work = Work {
             start: Some(start).filter(|it| *it > manifest.start),
@@ -267,11 +273,7 @@ impl Cleaner {
             if must_copy || self.is_due(step, manifest, &goal).await? {
                 work.run = Some(goal);
             }
-            let limits = [settings.lag_min_ms, settings.lag_max_ms, policy.age_max()];
-            let shortest = limits.into_iter().flatten().filter(|it| *it > 0).min();
-            let (stored_end, stored_at) = manifest.appended.last();
-            work.stores_ages = self.appended.last().0 > stored_end
-                && shortest.is_some_and(|it| now.saturating_sub(stored_at) >= it / STORE_COUNT);
+            work.stores_ages = self.are_ages_due(step, manifest).await?;
         } else if must_copy {
             // This run removes no record.
             work.run = Some(Goal {
@@ -283,6 +285,31 @@ impl Cleaner {
             });
         }
         Ok(work)
+    }
+
+    /// A deadline ends with a run or a trim, which frees the manifests that were written for it. The minimum
+    /// lag has no such end, so on a quiet log its manifests would pile up.
+    async fn are_ages_due<L: Logs>(
+        &mut self,
+        step: &Step<'_, L, impl Host>,
+        manifest: &Manifest,
+    ) -> Result<bool, Error<L::Cause>> {
+        let (settings, (stored_end, stored_at)) =
+            (&step.policy.compaction, manifest.appended.last());
+        let age = step.host.dates().latest.saturating_sub(stored_at);
+        let is_due = |limit: Option<u64>| limit.is_some_and(|it| it > 0 && age >= it / STORE_COUNT);
+        let new = stored_end.max(manifest.end)..self.appended.last().0;
+        if new.end <= stored_end {
+            return Ok(false);
+        } else if is_due(settings.lag_max_ms) || is_due(step.policy.age_max()) {
+            return Ok(true);
+        } else if !is_due(settings.lag_min_ms) {
+            return Ok(false);
+        }
+        let cost = (Append::plain(manifest.encode()).size()).saturating_sub(SMALL_WRITE_SIZE);
+        let is_enough = |size| size >= STORE_WEIGHT * cost;
+        let new = new.start..new.end.min(step.offsets.stored.end);
+        Ok(is_enough(self.undated.count(step, new, is_enough).await?))
     }
 
     /// The start that retention demands among the kept records. The shard applies it to the main log.

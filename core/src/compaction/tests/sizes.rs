@@ -95,6 +95,37 @@ fn records_that_compress_well_are_kept_compressed() {
 }
 
 #[test]
+fn records_that_compress_by_less_than_half_are_kept_plain() {
+    let world = World::new(0);
+    // Text of 95 characters compresses by a sixth.
+    (0..100).for_each(|key| world.put(&key.to_string(), Some(&noise(&world, 1000))));
+    settle(&world, &mut Cleaner::new(0), &eager(|_| {}));
+    assert_eq!(world.first.get(), 99);
+    assert!((world.kept.borrow().iter()).all(|it| matches!(it, Append::Plain(_))));
+}
+
+#[test]
+fn a_quiet_log_with_a_minimum_lag_grows_by_little_more_than_its_records() {
+    let (world, mut cleaner) = (World::new(0), cleaner(0));
+    (cleaner.sizes.index_count, cleaner.sizes.slot_count) = (512, 1024);
+    cleaner.sizes.waste = u64::MAX;
+    put_keys(&world, 0..400);
+    settle(&world, &mut cleaner, &eager(|_| {}));
+    let policy = eager(|log| {
+        log.compaction.lag_min_ms = Some(5000);
+        log.compaction.dirty_ppm = Some(1_000_000);
+    });
+    let before = world.kept_size();
+    for _ in 0..100 {
+        world.put("0", Some(&noise(&world, 200)));
+        world.pass(1000);
+        finish(cleaner.step(&world, &world, &policy)).unwrap();
+    }
+    let grown = world.kept_size() - before;
+    assert!((1..100 * 200 / 2).contains(&grown), "{grown}");
+}
+
+#[test]
 fn a_run_starts_only_if_its_exact_bytes_fit_and_retention_does_not_wait_for_it() {
     let prepare = || {
         let world = World::new(0);
@@ -172,13 +203,13 @@ fn outdated_manifests_do_not_pile_up() {
     let (world, mut cleaner) = (World::new(0), cleaner(0));
     put_keys(&world, 0..10);
     settle(&world, &mut cleaner, &eager(|_| {}));
-    // Each step stores the ages, and the ratio never starts a run.
+    // The steps store the ages, and the ratio never starts a run.
     let policy = eager(|log| {
         log.compaction.lag_min_ms = Some(1);
         log.compaction.dirty_ppm = Some(1_000_000);
     });
     for _ in 0..200 {
-        world.put("0", Some(""));
+        world.put("0", Some(&"v".repeat(2000)));
         world.pass(1000);
         finish(cleaner.step(&world, &world, &policy)).unwrap();
     }
