@@ -1,6 +1,8 @@
 //! Fetch. Readers see only replicated records, so the high watermark is the log's end. With
 //! `read_committed` they stop at the stable end, and are told which transactions to leave out.
 
+mod entry;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,22 +10,21 @@ use std::time::Duration;
 use futures_util::TryFutureExt;
 use futures_util::future::Either;
 use kafka_protocol::messages::FetchResponse;
-use kafka_protocol::messages::fetch_response::{
-    AbortedTransaction, FetchableTopicResponse, PartitionData,
-};
+use kafka_protocol::messages::fetch_response::FetchableTopicResponse;
 use ringwood_core::client::{Fragments, Isolation, Part};
-use ringwood_core::id::{GroupId, NodeId};
+use ringwood_core::id::GroupId;
 use ringwood_net::client::{Ends, FetchError, Page};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
+use self::entry::Entry;
 use crate::budget::Budget;
 use crate::budget::Charge;
 use crate::cluster::Cluster;
 use crate::cluster::partition::{Partition, request};
 use crate::cluster::racks::Replica;
-use crate::cluster::survey::{View, broker_id};
-use crate::cluster::tails::{Offsets, Source};
+use crate::cluster::survey::View;
+use crate::cluster::tails::Offsets;
 use crate::metrics::Counters;
 use crate::security::access::{Operation, User};
 use crate::topic::names::log_name;
@@ -51,28 +52,6 @@ pub(crate) struct Fetcher<'a> {
     /// The first log that the memory limit kept out of the last response. Clients rotate their
     /// partitions only for their own limits.
     resume_at: Option<GroupId>,
-}
-
-/// One partition of a response.
-#[derive(Default)]
-struct Entry {
-    log: String,
-    group: GroupId,
-    /// The consumer has read records that the log has lost: the epoch and offset to go back to.
-    divergence: Option<(i32, u64)>,
-    /// The leader and its epoch, for a consumer that knows an older one.
-    leader: Option<(NodeId, i32)>,
-    replica: Replica,
-    next: u64,
-    size_max: usize,
-    format: batch::Format,
-    records: Slices,
-    /// The first offset and producer of each aborted transaction among the records.
-    aborted: BTreeSet<(u64, u64)>,
-    offsets: Option<Offsets>,
-    error: Option<Code>,
-    /// Its next records have yet to come from the archive. Other partitions do not wait for them.
-    is_cold: bool,
 }
 
 /// A response in the making.
@@ -193,66 +172,6 @@ impl<'a> Fetcher<'a> {
     }
 }
 
-impl Entry {
-    fn failed(code: Code) -> Self {
-        Self {
-            error: Some(code),
-            ..Self::default()
-        }
-    }
-
-    fn is_readable(&self) -> bool {
-        self.error.is_none() && self.divergence.is_none()
-    }
-
-    fn source(&self, isolation: Isolation) -> Source {
-        Source {
-            log: self.group,
-            isolation,
-            is_local: self.replica == Replica::Own,
-        }
-    }
-
-    /// A new leader may report an earlier end than the consumer has reached.
-    fn set_offsets(&mut self, mut offsets: Offsets) {
-        if offsets.end < self.next && offsets.stable_end == offsets.end {
-            offsets.stable_end = self.next;
-        }
-        offsets.end = offsets.end.max(self.next);
-        offsets.first = offsets.first.or(self.offsets.and_then(|it| it.first));
-        self.offsets = Some(offsets);
-    }
-
-    fn into_data(self) -> PartitionData {
-        // Consumers take their lag from a successful reply, so a partition whose end is unknown must retry.
-        let lacks_ends = self.is_readable() && self.offsets.is_none();
-        let error = (self.error).or(lacks_ends.then_some(Code::NotLeaderOrFollower));
-        let offset = |offset: Option<u64>| offset.map_or(-1, u64::cast_signed);
-        let aborted = self.aborted.into_iter().map(|(first_offset, producer)| {
-            AbortedTransaction::default()
-                .with_producer_id(producer.cast_signed().into())
-                .with_first_offset(first_offset.cast_signed())
-        });
-        let mut data = PartitionData::default();
-        if let Some((epoch, end)) = self.divergence {
-            let it = &mut data.diverging_epoch;
-            (it.epoch, it.end_offset) = (epoch, end.cast_signed());
-        }
-        if let Some((node, epoch)) = self.leader {
-            let it = &mut data.current_leader;
-            (it.leader_id, it.leader_epoch) = (broker_id(node), epoch);
-        }
-        if let Replica::Other(node) = self.replica {
-            data.preferred_read_replica = broker_id(node);
-        }
-        data.with_error_code(error.map_or(0, |it| it.code()))
-            .with_high_watermark(offset(self.offsets.map(|it| it.end)))
-            .with_last_stable_offset(offset(self.offsets.map(|it| it.stable_end)))
-            .with_log_start_offset(offset(self.offsets.and_then(|it| it.first)))
-            .with_aborted_transactions(Some(aborted.collect()))
-    }
-}
-
 impl Response<'_> {
     async fn add_topic(&mut self, name: &Result<String, Code>, wanted: &[(i32, Position)]) {
         let (cluster, mut format) = (self.cluster, batch::Format::default());
@@ -274,8 +193,7 @@ impl Response<'_> {
                 Err(code) => Err(*code),
             };
             let partition = partition.unwrap_or_else(Entry::failed);
-            self.is_final |=
-                !partition.is_readable() || matches!(partition.replica, Replica::Other(_));
+            self.is_final |= !partition.is_readable() || partition.is_redirected();
             self.partitions.push(partition);
         }
     }
@@ -285,39 +203,33 @@ impl Response<'_> {
         &mut self,
         log: String,
         position: Position,
-        format: batch::Format,
+        mut format: batch::Format,
     ) -> Result<Entry, Code> {
         let (cluster, known) = (self.cluster, position.leader_epoch);
         let group = (cluster.client().log_id(&log)).ok_or(Code::UnknownTopicOrPartition)?;
-        let mut it = Entry {
-            group,
-            log,
-            format,
-            size_max: position.size_max,
-            ..Entry::default()
-        };
-        let log = cluster.log_of_group(group).await;
+        let state = cluster.log_of_group(group).await;
         let mut cut = Ok(None);
-        if let Some(log) = &log {
+        if let Some(state) = &state {
             let (epochs, asked_at) = ((known, position.fetched_epoch), self.asked_at.into_std());
-            cut = cluster.check_epochs(log, epochs, asked_at).await;
-            it.format.leader_epoch = log.record_epoch();
+            cut = cluster.check_epochs(state, epochs, asked_at).await;
+            format.leader_epoch = state.record_epoch();
         }
-        if self.request.follows_leaders && known >= 0 {
-            it.leader = cluster.other_leader(&it.log).filter(|it| it.1 > known);
-        }
+        let may_follow = self.request.follows_leaders && known >= 0;
+        let leader = may_follow.then(|| cluster.other_leader(&log)).flatten();
+        let mut it = Entry {
+            log,
+            group,
+            format,
+            ..Entry::at(position, leader, cut)
+        };
         if it.leader.is_some() {
-            (self.counters.leader_hints).fetch_add(1, Ordering::Relaxed);
-            it.error = Some(Code::FencedLeaderEpoch);
-            return Ok(it);
-        }
-        let cut = cut?;
-        it.next = u64::try_from(position.offset).map_err(|_| Code::OffsetOutOfRange)?;
-        it.divergence = cut.filter(|(_, end)| it.next > *end);
-        if it.divergence.is_some() {
+            self.counters.leader_hints.fetch_add(1, Ordering::Relaxed);
+        } else if it.divergence.is_some() {
             self.counters.rewinds.fetch_add(1, Ordering::Relaxed);
-        } else if let Some(log) = log.filter(|_| !self.request.rack.is_empty()) {
-            it.replica = (cluster.replica_in(&self.request.rack, &log, &mut self.view)).await;
+        } else if let Some(state) =
+            state.filter(|_| it.is_readable() && !self.request.rack.is_empty())
+        {
+            it.replica = (cluster.replica_in(&self.request.rack, &state, &mut self.view)).await;
         }
         Ok(it)
     }
@@ -421,7 +333,7 @@ impl Response<'_> {
                 let it = &self.partitions[at];
                 // A response that is nearly full, or names another replica, needs only the partition's end.
                 let partition = Partition::new(cluster.client(), &it.log, it.group);
-                let read = if self.size > self.room() || matches!(it.replica, Replica::Other(_)) {
+                let read = if self.size > self.room() || it.is_redirected() {
                     Either::Left(partition.recent_ends().map_ok(Either::Left))
                 } else {
                     let request = request(it.next, it.size_max.min(self.room()), self.isolation);
@@ -471,8 +383,7 @@ impl Response<'_> {
                     self.on_full(at);
                 }
                 Err(error) => {
-                    // Records that were added earlier are still delivered.
-                    it.error = Some(code_of(error)).filter(|_| it.records.is_empty());
+                    it.on_failure(code_of(error));
                     self.is_final = true;
                     self.memory.set(self.memory_size);
                 }
@@ -542,30 +453,5 @@ impl Response<'_> {
             self.left_out.get_or_insert(it.group);
         }
         self.is_final = true;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_partition_that_waits_for_the_archive_has_its_end_or_a_retriable_error() {
-        let cold = || Entry {
-            next: 477,
-            is_cold: true,
-            ..Entry::default()
-        };
-        let code = Code::try_from_code(cold().into_data().error_code);
-        assert!(code.is_some_and(|it| it.is_retriable()), "{code:?}");
-
-        let mut described = cold();
-        described.set_offsets(Offsets {
-            first: None,
-            stable_end: 500,
-            end: 500,
-        });
-        let data = described.into_data();
-        assert_eq!((data.error_code, data.high_watermark), (0, 500));
     }
 }

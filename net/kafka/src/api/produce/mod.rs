@@ -1,54 +1,38 @@
 //! Produce. A producer's id, epoch and sequence go to the log unchanged, so a retry
 //! is recognised by any listener and under any leader.
 
-use std::cell::Cell;
+mod check;
+pub(crate) mod gaps;
+mod stream;
+
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
-use ringwood_core::limits::{LARGE_PLAIN_SIZE_MAX, PRODUCER_WINDOW};
-use ringwood_core::log::block::batch::{
-    self as kafka, APPEND_TIME, CODEC_MASK, NO_TIMESTAMP, TRANSACTIONAL,
-};
+use ringwood_core::log::block::batch::{self as kafka, TRANSACTIONAL};
 use ringwood_core::topology::Level;
-use ringwood_net::client::{AppendError, Batch, Message, NotCommittedReason};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
+use ringwood_net::client::AppendError;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
+use self::check::check;
 use self::gaps::Gaps;
+use self::stream::{Destination, STREAM_SIZE, Stream, StreamId, error_of};
 use crate::APPEND_TIMEOUT;
-use crate::budget::{Budget, Charge, LARGE_CHECK_COUNT, Owner};
+use crate::budget::{Budget, Owner};
 use crate::cluster::Cluster;
-use crate::cluster::leaders::Hint;
 use crate::cluster::partition::Partition;
 use crate::security::access::{Operation, User};
 use crate::topic::names::log_name;
 use crate::topic::settings::Rules;
 use crate::wire::request::{ByPartition, Produce, TopicRef};
 use crate::wire::{Code, Error, batch, code_of, status, text};
-
-pub(crate) mod gaps;
-
-/// Kafka's sequences wrap here, and the log's do not.
-const SEQUENCE_PERIOD: u64 = 1 << 31;
-/// No producer advances half a period within this time.
-const SEQUENCE_CACHE_TIME: Duration = Duration::from_secs(30);
-/// After this time, a client has sent a failed batch again, perhaps to another listener.
-const RETRY_TIME_MAX: Duration = Duration::from_secs(5);
-/// The memory of a [`Stream`], with its window and its entry in the map.
-const STREAM_SIZE: usize = 288;
-
-/// The hash of a topic as requests name it, and a partition. Its log may not exist yet.
-type Destination = (u64, i32);
-/// Adds a producer's id and epoch.
-pub(crate) type StreamId = (Destination, u64, u32);
 
 /// The state of one connection.
 pub(crate) struct Producer<'a> {
@@ -66,28 +50,6 @@ pub(crate) struct Producer<'a> {
     /// Its reply can name another leader.
     follows_leaders: bool,
     streams: BTreeMap<StreamId, Rc<Stream>>,
-}
-
-/// The batches that an idempotent producer sends to one partition.
-struct Stream {
-    id: StreamId,
-    /// A recent full sequence, and when the log reported it.
-    near: Cell<Option<(u64, Instant)>>,
-    /// One permit per append whose reply is unsent. The log recognises a retry of only so many.
-    window: Arc<Semaphore>,
-    /// The lowest sequence that has failed and that the client will send again, and when it failed.
-    failed: Cell<Option<(u64, Instant)>>,
-    /// `None` if the stream lasts for only one batch.
-    hint: Option<Cell<Hint>>,
-    _memory: Charge,
-}
-
-/// A batch's place in its stream.
-#[derive(Clone, Copy)]
-struct Position {
-    sequence: u64,
-    /// All earlier batches that this connection has seen are committed.
-    is_oldest: bool,
 }
 
 /// A batch that is on its way.
@@ -109,104 +71,6 @@ pub(crate) struct Submitted {
     topics: ByPartition<Result<InFlight, Error>, TopicRef>,
 }
 
-/// The full sequence that is nearest to a known one.
-fn widen(sequence: u32, near: u64) -> u64 {
-    let periods = near
-        .saturating_add(SEQUENCE_PERIOD / 2)
-        .saturating_sub(sequence.into())
-        / SEQUENCE_PERIOD;
-    periods * SEQUENCE_PERIOD + u64::from(sequence)
-}
-
-/// Checks every record of a batch. Returns its append, and the memory that this holds. A large batch
-/// would hold up the thread's other connections, so another thread checks it.
-async fn check(
-    budget: &Budget,
-    level: Level,
-    batch: &kafka::Batch,
-    rules: Rules,
-    now: i64,
-    charge: &mut Charge,
-) -> Result<(Batch, usize), Error> {
-    if batch.bytes().len() <= kafka::SIZE_MAX {
-        match batch.strict_plain(kafka::PLAIN_SIZE_MAX) {
-            Err(kafka::BatchError::TooLarge) => {}
-            plain => return to_append(batch, &plain?, &rules, level, now),
-        }
-    }
-    let (slot_count, plain_size) = match batch.attributes() & CODEC_MASK {
-        0 => (1, 0),
-        _ => (LARGE_CHECK_COUNT, LARGE_PLAIN_SIZE_MAX),
-    };
-    let _slots = budget.large_checks.acquire_many(slot_count).await;
-    charge.set(batch.bytes().len() + plain_size);
-    let batch = batch.clone();
-    let checked = spawn_blocking(move || {
-        let plain = batch.strict_plain(LARGE_PLAIN_SIZE_MAX)?;
-        to_append(&batch, &plain, &rules, level, now)
-    });
-    checked.await.map_err(|_| Code::RequestTimedOut)?
-}
-
-fn to_append(
-    batch: &kafka::Batch,
-    plain: &[u8],
-    rules: &Rules,
-    level: Level,
-    now: i64,
-) -> Result<(Batch, usize), Error> {
-    let (mut max_time, mut count, mut is_numbered, mut checked) = (NO_TIMESTAMP, 0, true, Ok(()));
-    let totals = batch.visit(plain, |record| {
-        max_time = max_time.max(record.timestamp.unwrap_or(NO_TIMESTAMP));
-        is_numbered &= record.offset_delta == count;
-        count += 1;
-        if let Err(error) = rules.check_record(record.key.is_some(), record.timestamp, now) {
-            checked = Err(error);
-        } else if record.has_overlong_field {
-            let cause = "a record has a 32-bit varint of more than five bytes";
-            checked = Err(Error::new(Code::InvalidRecord, cause));
-        }
-    })?;
-    checked?;
-    if totals.size > LARGE_PLAIN_SIZE_MAX {
-        return Err(kafka::BatchError::TooLarge.into());
-    }
-    if totals.is_large && level < Level::V3 {
-        let cause = "until `ringwood cluster upgrade`, a batch holds 1 MiB as it is sent and 8 MiB after \
-            decompression, and a record 1 MiB with a key and headers of 64 KiB each";
-        return Err(Error::new(Code::MessageTooLarge, cause));
-    }
-    // Kafka lets the flag pass only where it checks the producer's timestamps.
-    if batch.attributes() & APPEND_TIME != 0 && (rules.has_append_times || max_time == NO_TIMESTAMP)
-    {
-        let cause = "only brokers set the timestamp type LogAppendTime";
-        return Err(Error::new(Code::InvalidTimestamp, cause));
-    }
-    if level >= Level::V2 && is_numbered {
-        let attributes = batch.attributes() & (CODEC_MASK | APPEND_TIME | TRANSACTIONAL);
-        let payload = match rules.has_append_times {
-            true => batch.to_payload(attributes | APPEND_TIME, now),
-            false => batch.to_payload(attributes, max_time),
-        };
-        let append = Batch::encoded(payload, batch.count()).large(totals.is_large);
-        return Ok((append, batch.bytes().len()));
-    }
-    if !is_numbered && batch.attributes() & CODEC_MASK != 0 {
-        let cause = "the offset deltas of a compressed batch must count from 0";
-        return Err(Error::new(Code::InvalidRecord, cause));
-    }
-    if batch.attributes() & TRANSACTIONAL != 0 {
-        return Err(kafka::BatchError::Malformed.into());
-    }
-    // Release 0.1.1 reads only native records, and it accepted any offset deltas.
-    let mut messages = batch.try_messages()?;
-    if rules.has_append_times {
-        messages.iter_mut().for_each(|it| it.timestamp = Some(now));
-    }
-    let size = messages.iter().map(Message::size).sum();
-    Ok((Batch::new(messages), size))
-}
-
 impl<'a> Producer<'a> {
     pub(crate) fn new(budget: &'a Budget) -> Self {
         Self {
@@ -223,9 +87,7 @@ impl<'a> Producer<'a> {
 
     /// No retry could arrive while a quota held the connection, so that time does not age a failure.
     pub(crate) fn on_held(&self, waited: Duration) {
-        for stream in self.streams.values() {
-            (stream.failed).update(|it| it.map(|(sequence, at)| (sequence, at + waited)));
-        }
+        self.streams.values().for_each(|it| it.on_held(waited));
     }
 
     pub(crate) async fn submit(
@@ -428,109 +290,13 @@ impl<'a> Producer<'a> {
             self.streams.clear();
         }
         let has_room = self.budget.producers.free(&self.owner) > 0;
-        let stream = Rc::new(Stream {
-            id: key,
-            near: Cell::new(hint.is_some().then(|| (0, Instant::now()))),
-            window: Arc::new(Semaphore::new(PRODUCER_WINDOW)),
-            failed: Cell::new(None),
-            hint: has_room.then(|| hint.unwrap_or_default()),
-            _memory: self.budget.producers.charge(&self.owner, STREAM_SIZE),
-        });
+        let (follows_epoch, hint) = (hint.is_some(), has_room.then(|| hint.unwrap_or_default()));
+        let memory = self.budget.producers.charge(&self.owner, STREAM_SIZE);
+        let stream = Rc::new(Stream::new(key, follows_epoch, hint, memory));
         if has_room {
             self.streams.insert(key, Rc::clone(&stream));
         }
         stream
-    }
-}
-
-impl Stream {
-    /// Waits until the window has room, and adds its permit to `permits`.
-    async fn admit(
-        &self,
-        partition: Partition<'_>,
-        producer: kafka::Producer,
-        permits: &mut Vec<OwnedSemaphorePermit>,
-    ) -> Result<Position, Error> {
-        let sequence = self.full_sequence(partition, producer).await?;
-        let is_oldest =
-            self.window.available_permits() == PRODUCER_WINDOW && !self.follows_failure(sequence);
-        permits.extend(Arc::clone(&self.window).acquire_owned().await);
-        Ok(Position {
-            sequence,
-            is_oldest,
-        })
-    }
-
-    async fn full_sequence(
-        &self,
-        partition: Partition<'_>,
-        producer: kafka::Producer,
-    ) -> Result<u64, Error> {
-        if let Some((near, at)) = self.near.get()
-            && at.elapsed() < SEQUENCE_CACHE_TIME
-        {
-            return Ok(widen(producer.sequence, near));
-        }
-        let next = partition.next_sequence(producer).await.map_err(error_of)?;
-        let next = next.unwrap_or(producer.sequence.into());
-        self.near.set(Some((next, Instant::now())));
-        Ok(widen(producer.sequence, next))
-    }
-
-    fn follows_failure(&self, sequence: u64) -> bool {
-        let failed = self.failed.get();
-        failed.is_some_and(|(failed, at)| failed < sequence && at.elapsed() < RETRY_TIME_MAX)
-    }
-
-    fn on_refusal(&self, producer: kafka::Producer) {
-        self.on_failure(widen(
-            producer.sequence,
-            self.near.get().map_or(0, |it| it.0),
-        ));
-    }
-
-    fn on_failure(&self, sequence: u64) {
-        if !self.follows_failure(sequence) {
-            self.failed.set(Some((sequence, Instant::now())));
-        }
-    }
-
-    /// Whether another listener may still store the batch before this one.
-    fn may_have_overtaken(&self, cluster: &Cluster, gaps: &Gaps, sequence: u64) -> bool {
-        cluster.topology().nodes.len() > 1 && gaps.insert(self.id, sequence, Instant::now())
-    }
-
-    /// A gap behind a failed batch closes when the client retries both. Clients treat a gap as fatal
-    /// or start a new epoch, so it is reported as a failure that they retry.
-    fn settle<T>(
-        &self,
-        cluster: &Cluster,
-        gaps: &Gaps,
-        sequence: u64,
-        result: Result<T, Error>,
-    ) -> Result<T, Error> {
-        let Err(error) = result else {
-            self.failed
-                .set(self.failed.get().filter(|(failed, _)| *failed > sequence));
-            return result;
-        };
-        let error = match error.0 {
-            Code::OutOfOrderSequenceNumber
-                if !self.follows_failure(sequence)
-                    && !self.may_have_overtaken(cluster, gaps, sequence) =>
-            {
-                error
-            }
-            Code::OutOfOrderSequenceNumber | Code::UnknownProducerId => Error::new(
-                Code::NotEnoughReplicas,
-                "an earlier batch has to be sent again first",
-            ),
-            _ => error,
-        };
-        if error.0.is_retriable() {
-            self.on_failure(sequence);
-        }
-        Err(error)
     }
 }
 
@@ -547,18 +313,18 @@ impl InFlight {
                 "the partition has lost its quorum; the batch may still be stored",
             )),
         };
-        let offset = match &self.sequenced {
-            // The log has not let the producer skip its lost batches. With this code, clients start a new epoch.
-            Some((stream, sequence)) => match stream.settle(cluster, gaps, *sequence, result) {
-                Err(Error(Code::OutOfOrderSequenceNumber, _))
-                    if !cluster.restores(&self.log).is_empty() =>
-                {
-                    let cause = "the partition was restored or recovered without the producer's last batches";
-                    return Err(Error::new(Code::UnknownProducerId, cause));
-                }
-                result => result?,
-            },
-            None => result?,
+        let offset = match (result, &self.sequenced) {
+            (result, None) => result?,
+            (Ok(offset), Some((stream, sequence))) => {
+                stream.on_success(*sequence);
+                offset
+            }
+            (Err(error), Some((stream, sequence))) => {
+                let has_peers = cluster.topology().nodes.len() > 1;
+                let may_close = || has_peers && gaps.insert(stream.id, *sequence, Instant::now());
+                let is_restored = !cluster.restores(&self.log).is_empty();
+                return Err(stream.settle(*sequence, error, may_close, is_restored));
+            }
         };
         let start = cluster.start_offset(&self.log, offset + self.count).await;
         Ok(PartitionProduceResponse::default()
@@ -604,33 +370,6 @@ fn refusal(code: Code) -> PartitionProduceResponse {
     }
 }
 
-fn error_of(error: AppendError) -> Error {
-    let code = match error {
-        // A batch that is too old may never have been stored, so it is not reported as a duplicate.
-        AppendError::SequenceGap { .. }
-        | AppendError::SequenceConflict
-        | AppendError::SequenceTooOld => Code::OutOfOrderSequenceNumber,
-        AppendError::BatchTooLarge => {
-            let cause =
-                "until `ringwood cluster upgrade`, a batch holds at most 1 MiB after decompression";
-            return Error::new(Code::MessageTooLarge, cause);
-        }
-        AppendError::KeyTooLarge
-        | AppendError::HeadersTooLarge
-        | AppendError::NotCommitted(NotCommittedReason::RecordTooLarge) => Code::MessageTooLarge,
-        // The log cannot tell a fenced producer from one that has not added the partition.
-        AppendError::StaleEpoch { .. } | AppendError::NoTransaction => Code::InvalidProducerEpoch,
-        AppendError::InTransaction => Code::InvalidTxnState,
-        AppendError::UnknownProducer => Code::UnknownProducerId,
-        AppendError::StaleToken { .. } | AppendError::NotUpgraded => Code::PolicyViolation,
-        AppendError::NotCommitted(NotCommittedReason::UnknownLog) => Code::UnknownTopicOrPartition,
-        AppendError::NotCommitted(NotCommittedReason::Malformed) => Code::InvalidRecord,
-        AppendError::NotCommitted(NotCommittedReason::DiskFull) => Code::KafkaStorageError,
-        _ => Code::RequestTimedOut,
-    };
-    Error::new(code, error)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -660,20 +399,5 @@ mod tests {
         }
         let keys = Vec::from_iter(connection.streams.keys().map(|it| (it.0.1, it.2)));
         assert_eq!(keys, [(1, 2), (2, 0)]);
-    }
-
-    #[test]
-    fn sequences_are_widened_across_the_wrap_in_both_directions() {
-        for near in [
-            0,
-            5,
-            SEQUENCE_PERIOD - 1,
-            SEQUENCE_PERIOD,
-            7 * SEQUENCE_PERIOD + 3,
-        ] {
-            for full in [near.saturating_sub(50_000), near, near + 50_000] {
-                assert_eq!(widen((full % SEQUENCE_PERIOD) as u32, near), full);
-            }
-        }
     }
 }
