@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::BufMut;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
@@ -17,7 +16,7 @@ use kafka_protocol::messages::{FetchResponse, ListOffsetsResponse, MetadataRespo
 use ringwood_core::catalog::access::KAFKA_GROUPS_LOG as LOG;
 use ringwood_core::client::{Isolation, Part};
 use ringwood_core::id::GroupId;
-use ringwood_core::log::block::batch::{ATTRIBUTES_AT, HEADER_SIZE, NO_TIMESTAMP, seal};
+use ringwood_core::log::block::batch::NO_TIMESTAMP;
 use ringwood_net::client::{FetchError, StoredMessage};
 use tokio::time::{Instant, sleep};
 
@@ -277,7 +276,7 @@ pub(crate) async fn fetch_with_view(
     let (topic, positions) = request.topics.remove(at);
     let waits = request.topics.is_empty() && request.size_min > 0;
     let deadline = Instant::now() + request.wait.min(WAIT_MAX) * u32::from(waits);
-    budget.records.admit(&user.owner).await;
+    *memory = budget.admit_records(&user.owner).await;
     let (mut partitions, mut all_records) = (Vec::new(), Vec::new());
     for (index, position) in BTreeMap::from_iter(positions) {
         let room = (memory.available() / MEMORY_DIVISOR).min(request.size_max);
@@ -334,19 +333,7 @@ async fn read_view(
         batch::Limit { size, needs_one },
     );
     if batch::append(&part, from, limit, format, &mut records) == last_end && last_end < scan.next {
-        records.copied.extend(empty_batch(scan.next - 1));
+        batch::skip(scan.next - 1, format, &mut records);
     }
     Ok((records, scan.end.cast_signed()))
-}
-
-/// Moves a consumer past this offset, as a batch does that Kafka's compaction has emptied.
-fn empty_batch(offset: u64) -> [u8; HEADER_SIZE] {
-    // It has no timestamps, and no producer.
-    let mut batch = [0xff; HEADER_SIZE];
-    let mut fields = &mut batch[ATTRIBUTES_AT..];
-    fields.put_u16(0);
-    fields.put_u32(0);
-    (&mut batch[HEADER_SIZE - size_of::<u32>()..]).put_u32(0);
-    seal(offset, &mut batch);
-    batch
 }

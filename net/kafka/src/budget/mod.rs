@@ -28,6 +28,8 @@ pub(crate) struct Budget {
     pub(crate) replies: Arc<Pool>,
     /// Records in unsent Fetch replies.
     pub(crate) records: Arc<Pool>,
+    /// The same while `records` is used up, as by a few slow consumers of large records. It takes none of those.
+    small_records: Arc<Pool>,
     /// Reads from the cluster, of about 1 MiB each.
     pub(crate) reads: Semaphore,
     /// Searches by time, which read as much. They are slow, so they do not take the slots of fetches.
@@ -48,8 +50,9 @@ impl Budget {
             requests: Pool::new(64 * unit, 32 * unit),
             producers: Pool::new(16 * unit, 8 * unit),
             appends: Pool::new(64 * unit, 8 * unit),
-            replies: Pool::new(48 * unit, 24 * unit),
+            replies: Pool::new(40 * unit, 20 * unit),
             records: Pool::new(64 * unit, 32 * unit),
+            small_records: Pool::new(8 * unit, 4 * unit),
             reads: Semaphore::new(28),
             searches: Semaphore::new(4),
             large_checks: Semaphore::new(LARGE_CHECK_COUNT as usize),
@@ -76,15 +79,43 @@ impl Budget {
             ("appends", &self.appends),
             ("replies", &self.replies),
             ("records", &self.records),
+            ("small_records", &self.small_records),
         ];
         Gauges(pools.map(|(name, pool)| (name, Arc::clone(pool))).into())
     }
 
+    /// Waits until a Fetch response has memory, and returns its empty charge.
+    pub(crate) async fn admit_records(&self, owner: &Owner) -> Charge {
+        tokio::select! {
+            biased;
+            () = self.records.admit(owner) => {}
+            () = self.small_records.admit(owner) => {}
+        }
+        match self.records.free(owner) {
+            0 => self.small_records.charge(owner, 0),
+            _ => self.records.charge(owner, 0),
+        }
+    }
+
+    pub(crate) fn is_reserve(&self, charge: &Charge) -> bool {
+        Arc::ptr_eq(&charge.pool, &self.small_records)
+    }
+
+    /// Whether a response with this charge may take a record of any size.
+    pub(crate) fn allows_large(&self, charge: &Charge) -> bool {
+        !self.is_reserve(charge) && charge.available() > 0
+    }
+
     /// Whether a share that stalled connections can hold is nearly used up.
     pub(crate) fn is_scarce(&self, owner: &Owner) -> bool {
-        [&self.requests, &self.replies, &self.records]
-            .iter()
-            .any(|pool| pool.free(owner) < pool.owner_limit / 4)
+        [
+            &self.requests,
+            &self.replies,
+            &self.records,
+            &self.small_records,
+        ]
+        .iter()
+        .any(|pool| pool.free(owner) < pool.owner_limit / 4)
     }
 }
 

@@ -68,7 +68,7 @@ pub(crate) struct Tails {
 
 struct Tail {
     offsets: Offsets,
-    /// Where the poll waits.
+    /// Where its consumers wait.
     from: u64,
     waiters: Vec<(UnboundedSender<Arrival>, usize)>,
     /// A consumer has asked for it during the present poll.
@@ -106,11 +106,16 @@ impl Tails {
         (tail.from == next).then_some(tail.offsets)
     }
 
+    /// The log's end, if it has a poll.
+    pub(crate) fn end(&self, source: Source) -> Option<u64> {
+        Some(self.by_log.borrow().get(&source)?.offsets.end)
+    }
+
     /// Starts a poll at the end of these offsets, unless the log has one.
     pub(crate) fn follow(&self, log: &str, source: Source, offsets: Offsets) {
         self.by_log.borrow_mut().entry(source).or_insert_with(|| {
             let from = offsets.readable_end(source.isolation);
-            tokio::task::spawn_local(self.clone().poll(log.to_owned(), source, from));
+            tokio::task::spawn_local(self.clone().poll(log.to_owned(), source, from, offsets.end));
             Tail {
                 offsets,
                 from,
@@ -139,24 +144,44 @@ impl Tails {
         true
     }
 
+    /// Waits at the log's `end`, so that it also sees that rise behind an open transaction. Returns whether the
+    /// page has something for the consumers, who wait at `from`.
+    async fn next_page(
+        &self,
+        log: &str,
+        source: Source,
+        from: u64,
+        end: u64,
+    ) -> Option<(Page, bool)> {
+        let mut waiting = request(end, POLL_SIZE, Isolation::Uncommitted);
+        waiting.wait = POLL_WAIT;
+        let mut page = self.read(log, source, waiting).await.ok()?;
+        if source.isolation == Isolation::Committed && (from < end || page.has_transactions()) {
+            if page.bounds.stable_end <= from {
+                return Some((page, false));
+            }
+            let stable = request(from, POLL_SIZE, source.isolation);
+            page = self.read(log, source, stable).await.ok()?;
+        }
+        // Each consumer reads a large record itself, within the memory budget.
+        page.fragments().is_none().then_some(())?;
+        let has_news = !page.parts().ok()?.is_empty();
+        Some((page, has_news))
+    }
+
     /// Ends when it fails, when its consumers are gone, or when they have fallen behind.
-    async fn poll(self, log: String, source: Source, mut from: u64) {
+    async fn poll(self, log: String, source: Source, mut from: u64, mut end: u64) {
         let (partition, isolation) = (
             Partition::new(&self.client, &log, source.log),
             source.isolation,
         );
         loop {
-            let mut request = request(from, POLL_SIZE, isolation);
-            request.wait = POLL_WAIT;
-            // Each consumer reads a large record itself, within the memory budget.
-            let read = self.read(&log, source, request).await.ok();
-            let read = read.filter(|it| it.fragments().is_none() && partition.is_current());
+            let read = self.next_page(&log, source, from, end).await;
+            let (read, has_news) = read.filter(|_| partition.is_current()).unzip();
             let mut by_log = self.by_log.borrow_mut();
             let tail = by_log.get_mut(&source).expect("only this task removes it");
             tail.waiters.retain(|(waiter, _)| !waiter.is_closed());
-            let is_idle = read
-                .as_ref()
-                .is_some_and(|it| it.parts().is_ok_and(<[_]>::is_empty));
+            let is_idle = has_news == Some(false);
             let is_wanted = !tail.waiters.is_empty() || is_idle && tail.is_used;
             let read = read.map(Rc::new);
             if !is_idle {
@@ -170,6 +195,7 @@ impl Tails {
             };
             let offsets = Offsets::of(&read);
             from = from.max(offsets.readable_end(isolation));
+            end = end.max(offsets.end);
             (tail.offsets, tail.from, tail.is_used) = (offsets, from, false);
         }
     }

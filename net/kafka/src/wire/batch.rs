@@ -106,7 +106,16 @@ pub(crate) fn append(
     limit.size = limit.size.saturating_sub(out.shared_size());
     let start = out.copied.len();
     let next = match part {
-        Part::Marker(it) => it.0.offset + encode_marker(&it.0, limit, &mut out.copied),
+        Part::Marker(it) => {
+            let Marker {
+                offset,
+                transaction,
+                is_commit,
+                ..
+            } = it.0;
+            let producer = (transaction.producer, transaction.epoch as u16);
+            offset + encode_marker(offset, is_commit, producer, limit, &mut out.copied)
+        }
         Part::Messages(messages) => {
             let new = &messages[messages.partition_point(|it| it.offset < from)..];
             let count = encode(new, limit, format.has_append_times, &mut out.copied);
@@ -140,6 +149,20 @@ pub(crate) fn append(
     next
 }
 
+/// Moves a consumer past this offset with a commit marker, which it hides. librdkafka takes a response with
+/// only an empty batch for one whose record did not fit.
+pub(crate) fn skip(offset: u64, format: Format, out: &mut Slices) {
+    let (start, size, needs_one) = (out.copied.len(), 0, true);
+    encode_marker(
+        offset,
+        true,
+        (0, 0),
+        Limit { size, needs_one },
+        &mut out.copied,
+    );
+    set_epoch(&mut out.copied[start..], format.leader_epoch);
+}
+
 /// An uncompressed batch of one message.
 pub(crate) fn of_message(message: &Message) -> Batch {
     let (mut bytes, size, needs_one) = (Vec::new(), 0, true);
@@ -163,25 +186,24 @@ fn set_epoch(mut batches: &mut [u8], epoch: i32) {
 }
 
 /// Appends a control batch if it keeps `out` within the limit, and returns its number of records.
-fn encode_marker(marker: &Marker, limit: Limit, out: &mut Vec<u8>) -> u64 {
+fn encode_marker(
+    offset: u64,
+    is_commit: bool,
+    (producer, epoch): (u64, u16),
+    limit: Limit,
+    out: &mut Vec<u8>,
+) -> u64 {
     // Each starts with its version. The value has the coordinator's epoch, which consumers ignore.
-    let key = vec![0, 0, 0, u8::from(marker.is_commit)];
+    let key = vec![0, 0, 0, u8::from(is_commit)];
     let (message, start) = (Message::new(vec![0_u8; 6]).with_key(key), out.len());
     let attributes = TRANSACTIONAL | CONTROL;
-    if encode_one(
-        marker.offset,
-        [&message].into_iter(),
-        limit,
-        attributes,
-        out,
-    ) == 0
-    {
+    if encode_one(offset, [&message].into_iter(), limit, attributes, out) == 0 {
         return 0;
     }
     let mut fields = &mut out[start + PRODUCER_AT..];
-    fields.put_u64(marker.transaction.producer);
-    fields.put_u16(marker.transaction.epoch as u16);
-    seal(marker.offset, &mut out[start..]);
+    fields.put_u64(producer);
+    fields.put_u16(epoch);
+    seal(offset, &mut out[start..]);
     1
 }
 

@@ -1,11 +1,14 @@
 //! Fetch and ListOffsets.
 
+use std::time::Instant;
+
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{DeleteTopicsRequest, FetchRequest, ListOffsetsRequest};
 use kafka_protocol::records::Record;
 use ringwood_testing::eventually;
-use ringwood_testing::kafka::{fetch, produce, record, records, text};
+use ringwood_testing::kafka::member::Member;
+use ringwood_testing::kafka::{commits, fetch, produce, record, records, text};
 
 use crate::Broker;
 
@@ -168,4 +171,50 @@ fn the_segment_size_is_the_granularity_of_retention() {
         start >= 35
     });
     assert!(start <= 51, "{start}");
+}
+
+/// It has its own node, because it uses up the memory for records.
+#[test]
+fn consumers_that_leave_large_records_unread_hold_up_no_small_record() {
+    let broker = Broker::start();
+    let mut raw = broker.connect();
+    raw.create("files", 1, 1, &[("max.message.bytes", "25000000")]);
+    raw.produce("files", 0, record(vec![7; 23 << 20]));
+    raw.produce("u", 0, record("small"));
+    let large = fetch("files", &[0], 1 << 20);
+    let mut slow = [(); 3].map(|()| broker.connect());
+    for raw in &mut slow {
+        raw.send(12, &large);
+        raw.read_text(1);
+    }
+    let began_at = Instant::now();
+    let mut read = |request: FetchRequest| {
+        let found = raw.call(12, &request).responses[0].partitions.remove(0);
+        (found.error_code, records(&found).len())
+    };
+    assert_eq!(read(fetch("u", &[0], 1 << 20)), (0, 1));
+    // A further large record waits for memory, as long as its consumer allows.
+    assert_eq!(read(large.clone().with_max_wait_ms(200)), (0, 0));
+    assert!((200..20_000).contains(&began_at.elapsed().as_millis()));
+    drop(slow);
+    eventually("it fits", || read(large.clone()) == (0, 1));
+}
+
+/// librdkafka takes a response with neither a record nor a marker for one whose record did not fit.
+#[test]
+fn the_view_of_groups_skips_hidden_records_with_a_marker() {
+    let broker = Broker::shared();
+    let mut tool = Member::new(broker.connect(), "viewed", None);
+    eventually("an offset is stored", || tool.commit(9, "u", 1).is_ok());
+    let mut next = 0;
+    eventually("the view ends with a marker", || {
+        let request = fetch("__consumer_offsets", &[next], 1 << 20).with_max_wait_ms(0);
+        let found = tool.raw.call(12, &request).responses[0]
+            .partitions
+            .remove(0);
+        let (from, last) = (next, records(&found).pop());
+        next = commits(&found, from).1;
+        assert_eq!(last.as_ref().map_or(from, |it| it.offset + 1), next);
+        last.is_some_and(|it| it.control)
+    });
 }

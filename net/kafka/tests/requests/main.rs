@@ -3,6 +3,7 @@
 mod fetch;
 mod groups;
 mod produce;
+mod transactions;
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;

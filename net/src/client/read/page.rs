@@ -223,6 +223,12 @@ impl Page {
         }
     }
 
+    /// Whether the log has had a transaction. Only a request with an isolation level learns that.
+    #[must_use]
+    pub fn has_transactions(&self) -> bool {
+        self.stability.is_some()
+    }
+
     pub(super) fn is_kept(&self) -> bool {
         self.reply.is_none()
     }

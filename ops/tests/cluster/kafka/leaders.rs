@@ -1,13 +1,12 @@
 //! Clients that follow leaders, read in their rack, and outlive a recovery.
 
-use std::io::{BufReader, ErrorKind};
+use std::io::BufReader;
 use std::process::Stdio;
 
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{
-    AddOffsetsToTxnRequest, BrokerId, FetchRequest, MetadataRequest, MetadataResponse,
-    TxnOffsetCommitRequest,
+    BrokerId, FetchRequest, MetadataRequest, MetadataResponse
 };
 use kafka_protocol::records::Record;
 use ringwood_testing::http::scrape;
@@ -170,6 +169,13 @@ fn a_consumer_reads_in_its_rack(racks: &Racks) {
         ) == (racks.id("n3"), 0, 2)
     });
     assert_eq!(records(&read(&mut follower, &request)).len(), 2);
+    // Clients reset their offset only if the leader refuses it.
+    racks.brokers.fleet.change("log trim t-0 --before 1");
+    for offset in [0, 500] {
+        let found = read(&mut leader, &racks.fetch(offset, "n3"));
+        let told = (found.error_code, found.preferred_read_replica.0);
+        assert_eq!(told, (Code::OffsetOutOfRange.code(), -1));
+    }
     let bytes = racks.follower_bytes();
     assert!(bytes > 0.0);
 
@@ -191,24 +197,6 @@ fn a_consumer_reads_in_its_rack(racks: &Racks) {
     );
 }
 
-/// librdkafka looks for a new group coordinator only when a connection closes.
-fn a_producer_whose_offsets_do_not_arrive_is_disconnected(brokers: &Brokers) {
-    let [mut prompt, mut stalled] = [1, 2].map(|id| {
-        let mut raw = brokers.connect("n1");
-        raw.call(
-            3,
-            &AddOffsetsToTxnRequest::default().with_producer_id(id.into()),
-        );
-        if id == 1 {
-            let offsets = TxnOffsetCommitRequest::default().with_producer_id(id.into());
-            brokers.connect("n1").call(3, &offsets);
-        }
-        raw
-    });
-    let closed = stalled.receive::<MetadataRequest>(9).unwrap_err();
-    assert_eq!(closed.kind(), ErrorKind::UnexpectedEof);
-    prompt.call(9, &MetadataRequest::default());
-}
 
 /// librdkafka, without a group. The records that replace the lost ones reach beyond its position.
 fn a_consumer_goes_back_after_a_recovery(mut racks: Racks) {
@@ -241,7 +229,6 @@ fn clients_follow_leaders_read_in_their_rack_and_notice_a_recovery() {
     let racks = Racks::start();
     replies_name_the_new_leader(&racks);
     a_consumer_reads_in_its_rack(&racks);
-    a_producer_whose_offsets_do_not_arrive_is_disconnected(&racks.brokers);
     if has_clients() {
         a_consumer_goes_back_after_a_recovery(racks);
     }

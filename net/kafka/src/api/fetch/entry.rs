@@ -68,8 +68,9 @@ impl Entry {
         }
     }
 
-    /// Records that were added earlier are still delivered.
+    /// Records that were added earlier are still delivered. A replica would only send the consumer back.
     pub(super) fn on_failure(&mut self, code: Code) {
+        self.replica = Replica::Leader;
         self.error = Some(code).filter(|_| self.records.is_empty());
     }
 
@@ -203,6 +204,10 @@ mod tests {
             (at(10, None, Ok(Some((0, 9)))), "back to 9"),
             (read(at(10, None, Ok(Some((0, 10)))), Ok(20)), "end 20"),
             (read(near(), Ok(20)), "end 20, replica 7"),
+            (
+                read(near(), Err(Code::OffsetOutOfRange)),
+                "OffsetOutOfRange",
+            ),
         ] {
             assert_eq!(told(entry), expected);
         }

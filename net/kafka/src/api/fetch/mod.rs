@@ -35,6 +35,8 @@ use crate::wire::{Code, batch, code_of, text};
 /// A response takes at most this part of the memory that is left for records. Responses therefore
 /// shrink as slow consumers use it up.
 pub(crate) const MEMORY_DIVISOR: usize = 8;
+/// The most that a first record takes of the reserve for small records.
+const SMALL_RECORD_SIZE_MAX: usize = 2 << 20;
 /// Partitions that one request reads at a time.
 const PARALLEL_COUNT_MAX: usize = 16;
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -74,6 +76,8 @@ struct Response<'a> {
     /// A partition has an error or records that do not fit, so waiting would gain nothing.
     is_final: bool,
     left_out: Option<GroupId>,
+    /// It has left out a large record for lack of memory.
+    lacks_memory: bool,
 }
 
 impl<'a> Fetcher<'a> {
@@ -99,7 +103,7 @@ impl<'a> Fetcher<'a> {
         }
         let (cluster, asked_at) = (self.cluster, Instant::now());
         let deadline = asked_at + request.wait.min(WAIT_MAX);
-        self.budget.records.admit(&user.owner).await;
+        *memory = self.budget.admit_records(&user.owner).await;
         let mut response = Response {
             cluster,
             budget: self.budget,
@@ -118,6 +122,7 @@ impl<'a> Fetcher<'a> {
             size_max: request.size_max,
             is_final: false,
             left_out: None,
+            lacks_memory: false,
         };
         let mut names = Vec::new();
         for (topic, partitions) in &request.topics {
@@ -134,6 +139,11 @@ impl<'a> Fetcher<'a> {
         response
             .fill(first.unwrap_or(0), request.size_min, deadline)
             .await;
+        if response.lacks_memory && response.size == 0 && request.size_min > 0 {
+            // Otherwise the consumer would ask again at once.
+            let _ = timeout_at(deadline, self.budget.records.admit(&user.owner)).await;
+        }
+        response.update_ends();
         self.resume_at = response.left_out;
         let current = user.await_revocations().await;
 
@@ -285,6 +295,16 @@ impl Response<'_> {
         }
     }
 
+    /// Records behind an open transaction end no wait, but they raise the high watermark.
+    fn update_ends(&mut self) {
+        let (tails, isolation) = (self.cluster.tails(), self.isolation);
+        for it in (self.partitions.iter_mut()).filter(|_| isolation == Isolation::Committed) {
+            if let Some((end, offsets)) = tails.end(it.source(isolation)).zip(it.offsets.as_mut()) {
+                offsets.end = offsets.end.max(end);
+            }
+        }
+    }
+
     /// Gives the partitions that wait for the archive their ends, which consumers need for their lag.
     async fn describe_cold(&mut self, positions: &[usize], deadline: Instant) {
         let lacks_ends =
@@ -331,12 +351,18 @@ impl Response<'_> {
                 };
                 let Some(slot) = slot else { break };
                 let it = &self.partitions[at];
-                // A response that is nearly full, or names another replica, needs only the partition's end.
                 let partition = Partition::new(cluster.client(), &it.log, it.group);
-                let read = if self.size > self.room() || it.is_redirected() {
+                // A response that is nearly full needs only the partition's end. Before a consumer is sent
+                // to a replica, a small read checks its offset.
+                let read = if self.size > self.room() && !it.is_redirected() {
                     Either::Left(partition.recent_ends().map_ok(Either::Left))
                 } else {
-                    let request = request(it.next, it.size_max.min(self.room()), self.isolation);
+                    let size = if it.is_redirected() {
+                        1
+                    } else {
+                        it.size_max.min(self.room())
+                    };
+                    let request = request(it.next, size, self.isolation);
                     let read = (cluster.tails()).read(&it.log, it.source(self.isolation), request);
                     Either::Right(read.map_ok(Either::Right))
                 };
@@ -366,7 +392,7 @@ impl Response<'_> {
             it.is_cold = matches!(result, Err(FetchError::Unavailable));
             match result {
                 Err(FetchError::Unavailable) => self.memory.set(self.memory_size),
-                Ok(Either::Right(page)) if page.fragments().is_some() => {
+                Ok(Either::Right(page)) if page.fragments().is_some() || it.is_redirected() => {
                     it.set_offsets(Offsets::of(&page));
                     self.on_full(at);
                 }
@@ -394,8 +420,12 @@ impl Response<'_> {
     /// Charges a large record before it is read. Returns false if the response does not take it.
     fn reserve(&mut self, at: usize, large: Fragments) -> bool {
         let (size, size_max) = (large.body_size(), self.partitions[at].size_max);
-        let is_first = self.size == 0 && self.memory.available() > 0;
+        if self.partitions[at].is_redirected() {
+            return false;
+        }
+        let is_first = self.size == 0 && self.budget.allows_large(self.memory);
         let is_taken = is_first || size <= self.room().min(size_max);
+        self.lacks_memory |= !is_taken;
         if is_taken {
             self.memory.set(self.memory_size + size);
         }
@@ -422,6 +452,14 @@ impl Response<'_> {
             if is_cut {
                 break;
             }
+        }
+        // A kept or decompressed record shows its size only now.
+        if self.size == 0
+            && it.records.len() > SMALL_RECORD_SIZE_MAX
+            && self.budget.is_reserve(self.memory)
+        {
+            (it.records, it.next, is_cut, self.lacks_memory) =
+                (Slices::default(), from, true, true);
         }
         let aborted = read.aborted.iter().filter(|marker| marker.offset >= from);
         let aborted = aborted.map(|it| (it.transaction.first_offset, it.transaction.producer));

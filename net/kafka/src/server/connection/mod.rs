@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -362,7 +363,10 @@ impl Connection<'_> {
                     Err(_) if self.is_admitting.get() => continue,
                     next => next.ok()??,
                 },
-                true = Announced::has_stalled(announced.take()) => return None,
+                true = Announced::has_stalled(&mut announced) => {
+                    broker.counters.stalled_offsets.fetch_add(1, Ordering::Relaxed);
+                    return None;
+                }
             };
             let Queued {
                 metered,
@@ -425,14 +429,18 @@ impl Connection<'_> {
                         charge.set(size + body.element_count() * ELEMENT_SIZE);
                     }
                     drop((body, memory));
-                    announced = Announced::on_query(self.broker, &query);
+                    let announcer = broker.stalls.on_query(&query);
                     let answer =
                         self.answer(&header, query, &user, metered, &mut fetcher, &mut charge);
-                    tokio::select! {
+                    let frame = tokio::select! {
                         biased;
                         _ = &mut disconnected, if is_change(header.key) => return None,
                         frame = Box::pin(answer) => frame.filter(|_| !user.must_log_in_again())?,
+                    };
+                    if let Some(producer) = announcer.filter(|_| header.error.get() == 0) {
+                        announced = Some(broker.stalls.announce(producer));
                     }
+                    frame
                 }
             };
             count();
