@@ -1,13 +1,17 @@
 //! The phases of a rebalance, and their timeouts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::member::{Joined, Subscription, Synced};
-use super::membership::{Membership, State};
+use super::member::{Joined, Member, Subscription, Synced};
+use super::membership::{CONSUMER, Membership, State};
 use crate::wire::Code;
+use crate::wire::consumer::{Named, decode_assignment, encode_assignment, subscription};
+
+/// The strategy whose members keep their partitions during a rebalance, and need no data with them.
+const COOPERATIVE: &str = "cooperative-sticky";
 
 /// The end of the present phase.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +28,10 @@ struct InitialDelay {
     step: Duration,
     ends_by: Instant,
     has_new_member: bool,
+}
+
+fn partitions(named: &Named) -> impl Iterator<Item = (&str, i32)> {
+    (named.iter()).flat_map(|(topic, indexes)| indexes.iter().map(move |it| (topic.as_str(), *it)))
 }
 
 impl Membership {
@@ -162,7 +170,36 @@ impl Membership {
         for (id, member) in &mut self.members {
             member.assignment = assignments.get(id).cloned().unwrap_or_default();
         }
+        if self.protocol_type == CONSUMER && self.protocol == COOPERATIVE {
+            self.withhold_kept();
+        }
         (self.state, self.needs_saving) = (State::Stable, true);
+    }
+
+    /// Takes the partitions that one member still has out of the others' assignments. That member then
+    /// releases them and asks for another rebalance.
+    ///
+    /// The leader should do this, but some believe only the members of the highest generation. Generations
+    /// differ after a lost SyncGroup, and after the `consumer` protocol.
+    fn withhold_kept(&mut self) {
+        let kept_by = |member: &Member| {
+            let parsed = member.profile.metadata(COOPERATIVE).and_then(subscription);
+            parsed.map(|it| it.1).unwrap_or_default()
+        };
+        let kept = Vec::from_iter(self.members.values().map(|it| kept_by(it)));
+        let all = BTreeSet::from_iter(kept.iter().flat_map(partitions));
+        for (member, own) in self.members.values_mut().zip(&kept) {
+            let (assigned, _) = decode_assignment(&member.assignment).unwrap_or_default();
+            let own = BTreeSet::from_iter(partitions(own));
+            let is_free = |it: &(&str, i32)| own.contains(it) || !all.contains(it);
+            if !partitions(&assigned).all(|it| is_free(&it)) {
+                let mut free: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+                for (topic, index) in partitions(&assigned).filter(is_free) {
+                    free.entry(topic).or_default().push(index);
+                }
+                member.assignment = encode_assignment(&free);
+            }
+        }
     }
 
     pub(crate) fn answer_syncs(&mut self) {

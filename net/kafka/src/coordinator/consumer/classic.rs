@@ -122,6 +122,7 @@ impl Membership {
             let kept = kept.into_iter().filter(|it| group.owned.insert(*it));
             let revoking = kept.map(|it| (it, epoch)).collect();
             group.member(id).revoking = revoking;
+            group.revoke_unsubscribed(id);
         }
         Some(group)
     }
@@ -207,6 +208,7 @@ impl Consumers {
             self.admit(id, replaced.as_deref());
         }
         self.describe(id, details);
+        self.revoke_unsubscribed(id);
         self.update_targets(now);
         let before = self.members[id].epoch;
         self.reconcile(id, Some(&self.parts_of(&kept)));

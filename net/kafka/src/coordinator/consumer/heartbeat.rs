@@ -174,6 +174,7 @@ impl Consumers {
             _ => self.confirm(request)?,
         };
         let usual = heartbeat_interval(sender.session_timeout, self.members.len());
+        let mut has_changed = false;
         if let Some(details) = details {
             // The other members with this pattern find a new topic at their next heartbeats.
             let old = &self.members[id].details;
@@ -181,10 +182,11 @@ impl Consumers {
                 self.paused_until = Some(now + usual);
             }
             self.describe(id, details);
+            has_changed = self.revoke_unsubscribed(id);
         }
         self.resolve(sender.topics, now);
         self.update_targets(now);
-        let has_changed = is_current && self.reconcile(id, request.owned.as_ref());
+        has_changed |= is_current && self.reconcile(id, request.owned.as_ref());
         if request.epoch == JOIN && is_current && self.needs_targets {
             // An earlier member with this id may have had the group's epoch.
             self.advance(id);

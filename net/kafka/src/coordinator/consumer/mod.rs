@@ -203,6 +203,22 @@ impl Consumers {
         (member.size, member.details) = (details.size(id), details);
     }
 
+    /// Asks a member to give up the topics that it has left, without waiting for new targets. Returns
+    /// whether it had any.
+    fn revoke_unsubscribed(&mut self, id: &str) -> bool {
+        let member = &self.members[id];
+        let topics = BTreeSet::from_iter(member.details.topics().flat_map(|it| self.topic_id(it)));
+        let is_left = |it: &Part| !topics.contains(&it.0);
+        let has_any = member.assigned.keys().chain(&member.target).any(is_left);
+        if has_any {
+            self.needs_targets = true;
+            let member = self.edit(id);
+            member.target.retain(|it| !is_left(it));
+            (member.revoking).extend(member.assigned.extract_if(.., |it, _| is_left(it)));
+        }
+        has_any
+    }
+
     /// Gives a member an epoch that it has not had.
     fn advance(&mut self, id: &str) -> i32 {
         self.epoch = self.epoch.max(self.members[id].epoch.saturating_add(1));

@@ -320,3 +320,25 @@ fn a_classic_static_member_restarts_with_a_rebalance_if_partitions_would_stay_un
     });
     assert_eq!(generations, [1, 2, 2]);
 }
+
+/// The targets are not computed again within the same instant.
+#[test]
+fn a_member_that_joins_with_other_topics_gets_none_of_its_former_ones() {
+    let topics = topics(1, &[2, 2]);
+    for (old, new) in [("a-1", "a-2"), ("a", "a")] {
+        let mut rig = Rig::new();
+        let mut beat = |request| rig.beat_in(&topics, &request).unwrap().assignment;
+        assert_eq!(beat(joining(old)), Some(Vec::from_iter(of_t(&[0, 1]))));
+        if old != new {
+            beat(brief(old, PARK));
+        }
+        let names = Some(["u".into()].into());
+        assert_eq!(
+            beat(Heartbeat {
+                names,
+                ..joining(new)
+            }),
+            Some(vec![])
+        );
+    }
+}

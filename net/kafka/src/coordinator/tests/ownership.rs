@@ -1,5 +1,6 @@
 //! Members of both protocols come and go, while messages are lost, repeated and late and the
-//! coordinator fails. No partition may ever have two readers, and in the end each must have one.
+//! coordinator fails. No partition may ever have two readers, and in the end each must have one. No member
+//! may be assigned a topic that it has left.
 //!
 //! A deposed coordinator cannot confirm its replies, so it is like one whose replies are lost.
 
@@ -46,7 +47,11 @@ struct Client {
     kind: Kind,
     id: String,
     names: BTreeSet<String>,
+    /// Those of its last JoinGroup.
+    joined_names: BTreeSet<String>,
     epoch: i32,
+    /// The generation of its last classic assignment.
+    synced_in: i32,
     reading: Parts,
     /// It gives up the others of `reading` at some later step.
     assigned: Parts,
@@ -89,6 +94,17 @@ fn parts_of(named: Named) -> Parts {
     let topics = named.into_iter();
     let id = |name: &str| GroupId(u32::from(name.as_bytes()[0] - b's'));
     (topics.flat_map(|(name, all)| all.into_iter().map(move |it| (id(&name), it)))).collect()
+}
+
+fn assert_subscribed<'a>(
+    id: &str,
+    names: &BTreeSet<String>,
+    parts: impl IntoIterator<Item = &'a Part>,
+) {
+    let left = parts
+        .into_iter()
+        .find(|it| !names.contains(&topic_name(it.0)));
+    assert_eq!(left, None, "{id} subscribes to {names:?}");
 }
 
 impl Client {
@@ -179,8 +195,12 @@ impl World {
     fn deliver(&mut self, (id, sent_at, message): Letter) {
         let result = match message {
             Message::Request(request) => {
-                let reply = Message::Reply(self.rig.beat_in(&self.topics, &request));
-                return self.held.push((id, sent_at, reply));
+                let result = self.rig.beat_in(&self.topics, &request);
+                if let Some(parts) = result.as_ref().ok().and_then(|it| it.assignment.as_ref()) {
+                    let group = self.rig.membership().consumers.as_ref().unwrap();
+                    assert_subscribed(&id, &group.members[&id].details.names, parts);
+                }
+                return self.held.push((id, sent_at, Message::Reply(result)));
             }
             Message::Reply(result) => result,
         };
@@ -226,13 +246,20 @@ impl World {
         self.post((request.member.clone(), step, Message::Request(request)));
     }
 
-    /// A leader leaves out the partitions that another member still has.
+    /// A leader leaves out the partitions that another member still has. Like the Java client before 3.4,
+    /// it believes only the members of the highest generation.
     fn lead(&self, joined: &Joined) -> BTreeMap<String, Bytes> {
-        let members = joined
+        let generation = |it: &Bytes| i32::from_be_bytes(*it.last_chunk().unwrap());
+        let highest = joined
             .members
             .iter()
-            .map(|it| subscription(&it.metadata).unwrap());
-        let members = Vec::from_iter(members.map(|(names, kept)| (names, parts_of(kept))));
+            .map(|it| generation(&it.metadata))
+            .max();
+        let members = Vec::from_iter(joined.members.iter().map(|it| {
+            let (names, mut kept) = subscription(&it.metadata).unwrap();
+            kept.retain(|_| Some(generation(&it.metadata)) == highest);
+            (names, parts_of(kept))
+        }));
         let mut given = vec![Parts::new(); members.len()];
         for part in self.all_parts() {
             let mut readers = Vec::from_iter(0..members.len());
@@ -262,9 +289,12 @@ impl World {
                 client.id = if is_new { new_id } else { client.id };
                 let join = Join {
                     is_new,
-                    ..first(&client.id)
+                    ..offering(&client.id, &["cooperative-sticky"])
                 };
-                let join = with_metadata(join, &keeping(&client.names, &client.reading));
+                let kept = keeping(&client.names, &client.reading);
+                let metadata = [&kept[..], &client.synced_in.to_be_bytes()].concat();
+                let join = with_metadata(join, &metadata.into());
+                client.joined_names.clone_from(&client.names);
                 Some(self.rig.join(join).map(Phase::Joining))
             }
             Phase::Joining(_) | Phase::Syncing(_) if is_lost => Some(Ok(Phase::MustJoin)),
@@ -282,7 +312,10 @@ impl World {
                 Ok(Phase::Syncing(reply))
             }),
             Phase::Syncing(reply) => poll(reply).map(|synced| {
-                client.accept(parts_of(decode_assignment(&synced?.assignment).unwrap().0));
+                let parts = parts_of(decode_assignment(&synced?.assignment).unwrap().0);
+                assert_subscribed(&client.id, &client.joined_names, &parts);
+                client.synced_in = client.epoch;
+                client.accept(parts);
                 Ok(Phase::Stable)
             }),
             Phase::Stable if is_lost || step % 5 != 0 => None,
