@@ -46,6 +46,9 @@ pub struct Expiries {
     pub own: Expiry,
     /// The earliest of its root and its intermediates; `None` if none is known.
     pub ca: Option<Expiry>,
+    /// The earliest of the certificates that a node's Kafka listeners show in place of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listener: Option<Expiry>,
 }
 
 impl Expiries {
@@ -56,6 +59,7 @@ impl Expiries {
         Self {
             own: Expiry::new(own, NOTICE_SECONDS),
             ca: earliest.map(|it| Expiry::new(it, CA_NOTICE_SECONDS)),
+            listener: None,
         }
     }
 }

@@ -89,9 +89,20 @@ impl Port {
         }
     }
 
-    /// The configuration for its next TLS connection.
+    /// The configuration for its next TLS connection. It asks for a certificate only if that is a login.
     pub(crate) fn server_config(&self, security: &Security) -> Option<Arc<ServerConfig>> {
         let mut config = security.server_config().filter(|_| self.has_tls())?;
+        if !self.accepts(Method::Certificate, security) {
+            let builder = ServerConfig::builder_with_provider(Arc::clone(config.crypto_provider()));
+            let builder = builder
+                .with_safe_default_protocol_versions()
+                .expect("the node has them");
+            let mut own = (builder.with_no_client_auth())
+                .with_cert_resolver(Arc::clone(&config.cert_resolver));
+            own.session_storage = Arc::clone(&config.session_storage);
+            own.send_tls13_tickets = config.send_tls13_tickets;
+            config = Arc::new(own);
+        }
         if let Some(certificate) = &self.certificate {
             Arc::make_mut(&mut config).cert_resolver = Arc::clone(certificate);
         }

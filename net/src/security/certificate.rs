@@ -2,7 +2,10 @@
 
 use ringwood_core::catalog::access::{Certificate, CertificateId, Principal, is_valid_user_name};
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
-use x509_parser::prelude::{X509Certificate, X509Version, parse_x509_certificate};
+use x509_parser::asn1_rs::ToDer;
+use x509_parser::prelude::{
+    AttributeTypeAndValue, X509Certificate, X509Version, parse_x509_certificate,
+};
 
 /// The organisational unit (OU) that marks a node's certificate.
 pub const NODE_UNIT: &str = "ringwood-node";
@@ -49,6 +52,47 @@ pub fn holder(der: &[u8]) -> Result<(Principal, Certificate), String> {
         is_node: matches!(principal, Principal::Node(_)),
     };
     Ok((principal, certificate))
+}
+
+/// The subject as Java writes it (RFC 2253), which is the name of a certificate's user in Kafka.
+#[must_use]
+pub fn distinguished_name(der: &[u8]) -> Option<String> {
+    let mut parts = Vec::new();
+    for part in parse(der).ok()?.subject().iter() {
+        let attributes: Option<Vec<_>> = part.iter().map(attribute).collect();
+        parts.insert(0, attributes?.join("+"));
+    }
+    Some(parts.join(","))
+}
+
+fn attribute(it: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let id = it.attr_type().to_id_string();
+    let keyword = match &*id {
+        "2.5.4.3" => "CN",
+        "2.5.4.6" => "C",
+        "2.5.4.7" => "L",
+        "2.5.4.8" => "ST",
+        "2.5.4.9" => "STREET",
+        "2.5.4.10" => "O",
+        "2.5.4.11" => "OU",
+        "0.9.2342.19200300.100.1.1" => "UID",
+        "0.9.2342.19200300.100.1.25" => "DC",
+        _ => {
+            let bytes = it.attr_value().to_der_vec().ok()?;
+            let digits = bytes.iter().map(|it| format!("{it:02x}"));
+            return Some(format!("{id}=#{}", String::from_iter(digits)));
+        }
+    };
+    let (value, mut text) = (it.as_str().ok()?, format!("{keyword}="));
+    let inner =
+        value.len() - value.trim_start_matches(' ').len()..value.trim_end_matches(' ').len();
+    for (at, letter) in value.char_indices() {
+        if ",=+<>#;\"\\".contains(letter) || !inner.contains(&at) {
+            text.push('\\');
+        }
+        text.push(letter);
+    }
+    Some(text)
 }
 
 /// Catches the mistakes that a handshake would report only as a bad certificate.

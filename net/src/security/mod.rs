@@ -31,10 +31,10 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use ringwood_core::catalog::Expiries;
 use ringwood_core::catalog::access::{Certificate, Need, Policy};
 #[doc(inline)]
 pub use ringwood_core::catalog::access::{Grant, Principal, Resource, Right};
+use ringwood_core::catalog::{Expiries, Expiry};
 use ringwood_core::gossip::Key;
 use ringwood_core::router::guard::Credential;
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
@@ -43,7 +43,7 @@ use rustls::{ServerConfig, ServerConnection};
 use tokio::sync::watch;
 
 #[doc(hidden)]
-pub use self::certificate::{NODE_UNIT, check_leaf, holder};
+pub use self::certificate::{NODE_UNIT, check_leaf, distinguished_name, holder};
 #[doc(hidden)]
 pub use self::explain::handshake_failure;
 #[doc(hidden)]
@@ -87,6 +87,7 @@ struct Shared {
     gossip_key: Option<Key>,
     notices: Notices,
     reported_at: Mutex<Option<Instant>>,
+    listener_expiry: Mutex<Option<Expiry>>,
 }
 
 impl Security {
@@ -109,6 +110,7 @@ impl Security {
             gossip_key: gossip_key.cloned(),
             notices,
             reported_at,
+            listener_expiry: Mutex::default(),
         }));
         security.follow_revocations();
         security
@@ -125,7 +127,16 @@ impl Security {
     #[doc(hidden)]
     #[must_use]
     pub fn expiries(&self) -> Option<Expiries> {
-        self.0.tls.as_ref().map(Tls::expiries)
+        Some(Expiries {
+            listener: *lock(&self.0.listener_expiry),
+            ..self.0.tls.as_ref()?.expiries()
+        })
+    }
+
+    /// Sets [`Expiries::listener`].
+    #[doc(hidden)]
+    pub fn set_listener_expiry(&self, expiry: Option<Expiry>) {
+        *lock(&self.0.listener_expiry) = expiry;
     }
 
     /// Whether plaintext clients are served. They are [`Principal::Anonymous`].

@@ -12,6 +12,7 @@ use kafka_protocol::messages::{DescribeClusterResponse, MetadataResponse};
 use kafka_protocol::protocol::StrBytes;
 use ringwood_core::id::NodeId;
 use ringwood_core::topology::{Log, Topology};
+use ringwood_net::client::Client;
 use ringwood_net::client::admin::LogOptions;
 
 use crate::cluster::Cluster;
@@ -121,22 +122,23 @@ async fn create_missing(
     if missing.clone().next().is_some() {
         cluster.refresh().await;
     }
-    let client = user.client(cluster.client());
+
     let partitions = 0..options.partitions.into();
     let is_allowed = |name: &&str| {
         user.check_topic(Operation::Create, name).is_ok()
-            && check_vacant(&client, name, partitions.clone()).is_ok()
+            && check_vacant(cluster.client(), name, partitions.clone()).is_ok()
     };
     while may_create
         && options.auto_create
         && let Some(name) = missing.find(is_allowed)
     {
         let logs = partitions.clone().map(|index| log_name(name, index));
-        if client
-            .create_logs(logs, LogOptions::default())
-            .await
-            .is_err()
-        {
+        let create = async |client: Client| {
+            client
+                .create_logs(logs.clone(), LogOptions::default())
+                .await
+        };
+        if user.act(cluster.client(), create).await.is_err() {
             // Another listener may have been first. Otherwise the client asks again.
             return cluster.refresh().await;
         }

@@ -22,7 +22,7 @@ use kafka_protocol::messages::{
 use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::topology::{Log, Topology};
 use ringwood_net::client::admin::{Change, Check};
-use ringwood_net::client::{CatalogError, ClusterStatus};
+use ringwood_net::client::{CatalogError, Client, ClusterStatus};
 use tokio::time::timeout;
 
 use crate::CATALOG_TIMEOUT;
@@ -175,11 +175,16 @@ pub(crate) async fn reassign(
         }
     }
     passed.retain(|name, _| results[name].is_ok());
-    let client = user.client(cluster.client());
+
     for batch in Vec::from_iter(passed).chunks(REASSIGNMENT_COUNT_MAX) {
         let names = batch.iter().map(|it| it.0.clone());
         let change = Change::Reassign(batch.iter().cloned().collect());
-        match client.apply(&change).await.map_err(reassignment_error) {
+        let apply = async |client: Client| client.apply(&change).await;
+        match user
+            .act(cluster.client(), apply)
+            .await
+            .map_err(reassignment_error)
+        {
             Ok(accepted) => drop(cluster.await_topology(accepted.revision).await),
             Err(error) => results.extend(names.map(|it| (it, Err(error.clone())))),
         }

@@ -2,8 +2,8 @@
 
 use ringwood_core::id::NodeId;
 use ringwood_core::limits::VOTER_COUNT_MAX;
-use ringwood_net::client::CatalogError;
 use ringwood_net::client::admin::{Change, Check};
+use ringwood_net::client::{CatalogError, Client};
 use tokio::time::timeout;
 
 use super::Cluster;
@@ -41,7 +41,8 @@ impl Cluster {
         if is_dry_run {
             return Ok(self.client.plan(change).await.map(drop)?);
         }
-        let revision = user.client(&self.client).apply(change).await?.revision;
+        let apply = async |client: Client| client.apply(change).await;
+        let revision = user.act(&self.client, apply).await?.revision;
         self.await_topology(revision).await;
         Ok(())
     }

@@ -2,6 +2,7 @@
 //!
 //! A `check` method records a denial in the audit trail. Those that return `bool` do not, and filter lists.
 
+use std::iter::once;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +12,8 @@ pub(crate) use ringwood_core::catalog::access::acl::{Kind, Operation};
 use ringwood_core::catalog::access::{
     Certificate, Direction, Need, Policy, Principal, Quota, Verifier,
 };
-use ringwood_net::client::Client;
+use ringwood_net::client::admin::Check;
+use ringwood_net::client::{CatalogError, Client};
 use ringwood_net::security::Security;
 use ringwood_net::security::audit::{self, Actor};
 
@@ -24,6 +26,8 @@ use crate::port::Port;
 use crate::topic::names::OFFSETS_TOPIC;
 use crate::wire::Code;
 
+const NO_USER: &str = "its user has no grants or ACLs, or was deleted; see `ringwood user grant`";
+
 /// What a client has logged in with.
 #[derive(Clone)]
 pub(crate) enum Proof {
@@ -35,16 +39,19 @@ pub(crate) enum Proof {
 }
 
 impl Proof {
-    /// Whether it has been neither revoked nor replaced.
-    fn holds(&self, policy: &Policy, principal: &Principal) -> bool {
-        match (self, principal) {
-            (Self::Certificate(it), _) => !policy.is_revoked(it.id),
-            (Self::Scram(it), Principal::User(name)) => {
-                policy.verifier(name, &it.mechanism) == Some(it)
+    /// Why it no longer holds.
+    fn flaw(&self, policy: &Policy, principal: &Principal) -> Option<&'static str> {
+        let (current, used) = match (self, principal) {
+            (Self::Certificate(it), _) => {
+                return policy
+                    .is_revoked(it.id)
+                    .then_some("its certificate was revoked");
             }
-            (Self::Plain(it), Principal::User(name)) => policy.latest_verifier(name) == Some(it),
-            _ => true,
-        }
+            (Self::Scram(it), Principal::User(name)) => (policy.verifier(name, &it.mechanism), it),
+            (Self::Plain(it), Principal::User(name)) => (policy.latest_verifier(name), it),
+            _ => return None,
+        };
+        (current != Some(used)).then_some("its password was removed or replaced")
     }
 }
 
@@ -52,6 +59,8 @@ impl Proof {
 #[derive(Clone)]
 pub(crate) struct User {
     pub(crate) principal: Arc<Principal>,
+    /// A certificate names two users: by its common name, and as in Kafka by its whole subject.
+    alias: Option<Arc<Principal>>,
     pub(crate) owner: Owner,
     /// Numbers the connections in the order of their logins.
     pub(crate) connection: u64,
@@ -96,6 +105,7 @@ impl User {
                 Principal::User(name) => Owner::User(name.as_str().into()),
                 _ => Owner::Anonymous,
             },
+            alias: None,
             serial,
             proof: Arc::new((proof, AtomicBool::new(false))),
             actor: Arc::new(actor(Some(&principal), peer)),
@@ -105,18 +115,52 @@ impl User {
         }
     }
 
-    fn test(&self, test: impl FnOnce(&Policy, &Principal) -> bool) -> bool {
+    /// Gives it the rights of a second user too.
+    pub(crate) fn with_alias(mut self, alias: Option<Principal>) -> Self {
+        self.alias = alias.map(Arc::new);
+        self
+    }
+
+    /// Why its connection must end. A user without rights stays, and gets Kafka's errors for that.
+    pub(crate) fn flaw(&self) -> Option<&'static str> {
+        match *self.principal {
+            Principal::Anonymous => None,
+            _ => self.flaw_in(&self.security.policy()),
+        }
+    }
+
+    fn flaw_in(&self, policy: &Policy) -> Option<&'static str> {
+        let missing = match &*self.principal {
+            Principal::User(name) => match policy.serial(name) {
+                None if self.serial.is_some() => return Some(NO_USER),
+                None => Some(NO_USER),
+                serial if serial == self.serial => None,
+                Some(_) => {
+                    return Some(
+                        "its user was created again, or has lost a password that a delegate had set",
+                    );
+                }
+            },
+            other => {
+                (!policy.permits_login(other)).then_some("its node was removed from the cluster")
+            }
+        };
+        let outdated = self.proof.0.flaw(policy, &self.principal);
+        if outdated.is_some() {
+            self.proof.1.store(true, Ordering::Relaxed);
+        }
+        outdated.or(missing)
+    }
+
+    fn test(&self, test: impl Fn(&Policy, &Principal) -> bool) -> bool {
         if *self.principal == Principal::Anonymous {
             return true;
         }
-        let policy = self.security.policy();
-        let is_replaced =
-            matches!(&*self.principal, Principal::User(it) if policy.serial(it) != self.serial);
-        if !is_replaced && !self.proof.0.holds(&policy, &self.principal) {
-            self.proof.1.store(true, Ordering::Relaxed);
-            return false;
-        }
-        !is_replaced && test(&policy, &self.principal)
+        let (policy, mut names) = (
+            self.security.policy(),
+            once(&self.principal).chain(&self.alias),
+        );
+        self.flaw_in(&policy).is_none() && names.any(|it| test(&policy, it))
     }
 
     /// Call it between reading records and checking the right to them. Clients retry after its error.
@@ -165,25 +209,31 @@ impl User {
         })
     }
 
-    /// A handle whose changes the catalog checks and records as this user's.
-    pub(crate) fn client(&self, own: &Client) -> Client {
-        own.on_behalf_of(&self.principal)
-            .for_kafka_client(&self.actor)
+    /// Makes a change, which the catalog checks and records as this user's.
+    pub(crate) async fn act<T>(
+        &self,
+        own: &Client,
+        change: impl AsyncFn(Client) -> Result<T, CatalogError>,
+    ) -> Result<T, CatalogError> {
+        let client = |name: &Principal| own.on_behalf_of(name).for_kafka_client(&self.actor);
+        match (change(client(&self.principal)).await, &self.alias) {
+            (Err(CatalogError::Refused(it)), Some(alias))
+                if it.check == Check::Denied && self.security.policy().permits_login(alias) =>
+            {
+                change(client(alias)).await
+            }
+            (result, _) => result,
+        }
     }
 
     pub(crate) fn security(&self) -> &Security {
         &self.security
     }
 
-    /// `None` also once it has no rights, so that its request waits no longer.
+    /// `None` also once its connection must end, so that its request waits no longer.
     pub(crate) fn quota(&self, direction: Direction, client: &str) -> Option<Quota> {
         let quota = (self.security.policy()).quota(direction, &self.principal, client);
-        quota.filter(|_| self.has_rights())
-    }
-
-    /// Whether it has any grant or ACL.
-    pub(crate) fn has_rights(&self) -> bool {
-        self.test(Policy::permits_login)
+        quota.filter(|_| self.flaw().is_none())
     }
 
     /// Any grant allows some requests for which Kafka has ACLs.

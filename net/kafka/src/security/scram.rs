@@ -165,13 +165,8 @@ impl Challenge {
         })
     }
 
-    /// The server's last message, if the client has proved that it knows the password.
-    pub(crate) fn verify(&self, message: &[u8]) -> Option<String> {
-        let Self {
-            mechanism,
-            verifier,
-            ..
-        } = self;
+    /// The signed part of the client's last message, and its proof; `None` unless it answers this challenge.
+    pub(crate) fn parse<'a>(&self, message: &'a [u8]) -> Option<(&'a str, Vec<u8>)> {
         let (signed, proof) = str::from_utf8(message).ok()?.rsplit_once(",p=")?;
         let mut fields = signed.split(',');
         let (binding, nonce) = (
@@ -181,25 +176,19 @@ impl Challenge {
         // librdkafka before 2.6.1 repeats its own nonce.
         let is_fresh =
             nonce == self.nonce || nonce.strip_prefix(&self.client_nonce) == Some(&self.nonce);
+        (is_fresh && binding == self.binding).then_some((signed, BASE64.decode(proof).ok()?))
+    }
+
+    /// The server's last message, if the client has proved that it knows the password.
+    pub(crate) fn verify(&self, (signed, proof): (&str, Vec<u8>)) -> Option<String> {
+        let (mechanism, verifier) = (self.mechanism, &self.verifier);
         let transcript = format!("{},{},{signed}", self.client_first, self.message);
-        let (proof, signature) = (
-            BASE64.decode(proof).ok()?,
-            mechanism.sign(&verifier.stored_key, transcript.as_bytes()),
-        );
-        let client_key: Vec<u8> = proof
-            .iter()
-            .zip(&signature)
-            .map(|(one, other)| one ^ other)
-            .collect();
+        let signature = mechanism.sign(&verifier.stored_key, transcript.as_bytes());
+        let client_key =
+            Vec::from_iter(proof.iter().zip(&signature).map(|(one, other)| one ^ other));
         let is_proved = bool::from(mechanism.hash(&client_key).ct_eq(&verifier.stored_key));
-        (is_proved && is_fresh && binding == self.binding && proof.len() == signature.len()).then(
-            || {
-                format!(
-                    "v={}",
-                    BASE64.encode(mechanism.sign(&verifier.server_key, transcript.as_bytes()))
-                )
-            },
-        )
+        let own = mechanism.sign(&verifier.server_key, transcript.as_bytes());
+        (is_proved && proof.len() == signature.len()).then(|| format!("v={}", BASE64.encode(own)))
     }
 }
 
@@ -218,7 +207,8 @@ mod tests {
     }
 
     fn log_in(verifier: &Verifier, nonce: &str, [first, last]: [&[u8]; 2]) -> Option<String> {
-        Challenge::new(MECHANISMS[0], first, nonce, |_| verifier.clone())?.verify(last)
+        let challenge = Challenge::new(MECHANISMS[0], first, nonce, |_| verifier.clone())?;
+        challenge.verify(challenge.parse(last)?)
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Finds out who a connection is: from its certificate, or by SASL.
 
 mod messages;
+mod rules;
 pub(crate) mod turns;
 
 use std::cell::Cell;
@@ -12,12 +13,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse, SaslHandshakeResponse};
-use ringwood_core::catalog::access::{Certificate, Policy, TOKEN_USER_PREFIX};
+use ringwood_core::catalog::access::{Policy, TOKEN_USER_PREFIX};
 use ringwood_net::clock;
-use ringwood_net::security::Principal;
 use ringwood_net::security::audit::Kind;
+use ringwood_net::security::{Principal, distinguished_name};
 use tokio::time::sleep;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 
+use self::rules::Asker;
 use super::Gate;
 use crate::Counted;
 use crate::budget::{Charge, Owner};
@@ -28,9 +31,6 @@ use crate::wire::request::Sasl;
 use crate::wire::{Code, text};
 
 const NO_LOGIN: &str = "it did not authenticate in a way that the listener accepts; give it a certificate, or use SASL_SSL";
-const NO_GRANTS: &str = "its user has no grants or ACLs, or was deleted; see `ringwood user grant`";
-const OUTDATED: &str = "its certificate was revoked, or its password was removed or replaced";
-const WRONG_PASSWORD: &str = "wrong user name or password";
 /// Slows down a client that retries at once. Kafka waits as long.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
 /// The Java client counts a session in nanoseconds, which must not overflow.
@@ -92,6 +92,10 @@ pub(crate) struct Login<'a> {
     claimed: Option<Principal>,
     serial: Option<u64>,
     proof: Proof,
+    /// Whether that user has the password that it is asked for.
+    has_password: bool,
+    /// A SASL exchange has begun, and the audit trail lacks its outcome.
+    is_under_way: Cell<bool>,
     /// When its token expires. It can log in again with a newer one (KIP-368).
     expires_at: Option<Instant>,
     /// How long quotas have held it under that token. Its next login may be that late, behind its other requests.
@@ -119,6 +123,14 @@ impl Reply {
     }
 }
 
+impl Drop for Login<'_> {
+    fn drop(&mut self) {
+        if self.is_under_way.get() {
+            self.report("its connection ended, or ran out of time, during its SASL exchange");
+        }
+    }
+}
+
 impl<'a> Login<'a> {
     pub(crate) fn new(
         gate: &'a Gate,
@@ -135,6 +147,8 @@ impl<'a> Login<'a> {
             claimed: None,
             serial: None,
             proof: Proof::None,
+            has_password: false,
+            is_under_way: Cell::new(false),
             expires_at: None,
             held: Duration::ZERO,
             late_size: 0,
@@ -143,22 +157,39 @@ impl<'a> Login<'a> {
         }
     }
 
-    /// Takes the principal of a certificate or of plaintext. `None` ends a login.
-    pub(crate) fn set_principal(
-        &mut self,
-        principal: Option<Principal>,
-        certificate: Option<Certificate>,
-    ) {
-        self.proof = certificate.map_or(Proof::None, Proof::Certificate);
-        (self.admitted, self.expires_at) = (Err(NO_LOGIN), None);
-        self.serial = match &principal {
-            Some(Principal::User(name)) => self.gate.security.policy().serial(name),
-            _ => None,
+    pub(crate) fn accept_plaintext(&mut self) {
+        self.claimed = Some(Principal::Anonymous);
+        let _ = self.admit(None);
+    }
+
+    /// A refusal is reported at the first request, because a SASL login may still follow.
+    pub(crate) fn accept_certificates(&mut self, chain: &[CertificateDer<'_>]) {
+        let (security, Some(leaf)) = (&self.gate.security, chain.first()) else {
+            return;
         };
-        self.claimed = principal;
-        if self.claimed.is_some() && self.admit().is_ok() && self.is_encrypted {
+        let Some((mut principal, certificate)) = security.holder(chain) else {
+            self.admitted =
+                Err("its certificate has no usable common name; its subject needs exactly one CN");
+            return;
+        };
+        let (policy, mut alias) = (security.policy(), None);
+        if let Principal::User(name) = &mut principal
+            && let Some(mut subject) = distinguished_name(leaf)
+        {
+            if policy.serial(name).is_none() && policy.serial(&subject).is_some() {
+                std::mem::swap(name, &mut subject);
+            }
+            (self.serial, alias) = (policy.serial(name), Some(Principal::User(subject)));
+        }
+        (self.claimed, self.proof) = (Some(principal), Proof::Certificate(certificate));
+        if self.admit(alias).is_ok() {
             self.report_login(Method::Certificate);
         }
+    }
+
+    fn log_out(&mut self) {
+        (self.admitted, self.expires_at) = (Err(NO_LOGIN), None);
+        (self.claimed, self.serial, self.proof) = (None, None, Proof::None);
     }
 
     /// An unknown name is not kept for the audit trail, because people sometimes type a password there.
@@ -168,31 +199,35 @@ impl<'a> Login<'a> {
         self.claimed = self.serial.map(|_| Principal::User(user.into()));
     }
 
-    /// Serves it as the user that it has claimed, and proved, to be.
-    fn admit(&mut self) -> Result<(), &'static str> {
-        let principal = self.claimed.clone().ok_or(NO_GRANTS)?;
+    /// Serves it as the user that it has claimed, and proved, to be. What prevents that may soon change, as
+    /// when a program is deployed together with its first ACL, so its client has to try again.
+    fn admit(&mut self, alias: Option<Principal>) -> Result<(), Refusal> {
+        let (gate, principal) = (self.gate, self.claimed.clone().ok_or(NO_LOGIN)?);
         let user = User::new(
             principal,
             self.serial,
             self.proof.clone(),
             self.peer,
             &self.port,
-            &self.gate.security,
+            &gate.security,
         );
-        self.admitted = if !user.has_rights() {
-            Err(if user.must_log_in_again() {
-                OUTDATED
-            } else {
-                NO_GRANTS
-            })
-        } else if self.gate.connections.free(&user.owner) == 0 {
+        self.admitted = if let Some(cause) = user.flaw() {
+            Err(cause)
+        } else if gate.connections.free(&user.owner) == 0 {
             Err("its user has too many connections")
         } else {
             self.is_pending.set(false);
-            let slot = self.gate.connections.charge(&user.owner, 1);
-            Ok((user, slot))
+            let slot = gate.connections.charge(&user.owner, 1);
+            Ok((user.with_alias(alias), slot))
         };
-        self.admitted.as_ref().map(drop).map_err(|cause| *cause)
+        self.admitted
+            .as_ref()
+            .map(drop)
+            .map_err(|cause| Refusal::Temporary(cause))
+    }
+
+    fn password_failure(&self) -> &'static str {
+        rules::password_failure(self.claimed.is_some(), self.has_password)
     }
 
     /// Who is charged for its requests; `None` before its login.
@@ -211,7 +246,7 @@ impl<'a> Login<'a> {
         }
     }
 
-    /// The user, if it has any right at this moment. Otherwise the connection must be closed.
+    /// The user, if its login holds at this moment. Otherwise the connection must be closed.
     pub(crate) fn user(&self) -> Option<&User> {
         let cause = match &self.admitted {
             // As in Kafka, an idle connection stays open, so that its client can still log in again.
@@ -226,11 +261,10 @@ impl<'a> Login<'a> {
             Ok(_) if matches!(&self.proof, Proof::Certificate(it) if it.has_lapsed(clock::agreed_date())) => {
                 "its certificate has expired"
             }
-            Ok((user, _)) if user.has_rights() => return Some(user),
-            Ok((user, _)) if user.must_log_in_again() => OUTDATED,
-            Ok(_) => {
-                "its user has no grants or ACLs, or was deleted, or its password was removed or replaced"
-            }
+            Ok((user, _)) => match user.flaw() {
+                Some(cause) => cause,
+                None => return Some(user),
+            },
             Err(cause) => cause,
         };
         self.report(cause);
@@ -238,6 +272,7 @@ impl<'a> Login<'a> {
     }
 
     fn report_login(&self, method: Method) {
+        self.is_under_way.set(false);
         let what = format_args!("{} on the listener {}", method.name(), self.port.name);
         self.gate
             .security
@@ -245,10 +280,10 @@ impl<'a> Login<'a> {
     }
 
     pub(crate) fn report(&self, cause: &str) {
-        let kind = self
-            .admitted
-            .as_ref()
-            .map_or(Kind::FailedLogin, |_| Kind::Denial);
+        let kind = match self.is_under_way.take() || self.admitted.is_err() {
+            true => Kind::FailedLogin,
+            false => Kind::Denial,
+        };
         self.gate
             .security
             .audit(kind, &actor(self.claimed.as_ref(), self.peer), cause);
@@ -262,20 +297,12 @@ impl<'a> Login<'a> {
         matches!(self.step, Step::Token)
     }
 
-    /// The mechanisms that it may choose, each with its first step.
-    fn mechanisms(&self) -> impl Iterator<Item = (&'static str, Step)> {
+    /// The mechanisms of its port, each with its method and its first step.
+    fn mechanisms(&self) -> impl Iterator<Item = (&'static str, Method, Step)> {
         let scram = MECHANISMS.iter().map(|it| (it.name, Step::Scram(*it)));
         let all = scram.chain([("PLAIN", Step::Password), ("OAUTHBEARER", Step::Token)]);
-        all.filter(|(_, step)| {
-            let is_possible = match step {
-                Step::Token => self.is_encrypted && self.gate.tokens.is_some(),
-                _ if self.expires_at.is_some() => false,
-                Step::Password => self.is_encrypted,
-                _ => true,
-            };
-            is_possible
-                && (step.method()).is_some_and(|it| self.port.accepts(it, &self.gate.security))
-        })
+        let all = all.filter_map(|(name, step)| Some((name, step.method()?, step)));
+        all.filter(|it| self.port.accepts(it.1, &self.gate.security))
     }
 
     /// `None` closes the connection.
@@ -302,13 +329,10 @@ impl<'a> Login<'a> {
             Ok(message) => response.auth_bytes = Bytes::from(message),
             Err(refusal @ (Refusal::Final(cause) | Refusal::Temporary(cause))) => {
                 self.report(cause);
-                self.set_principal(None, None);
+                self.log_out();
                 sleep(FAILURE_DELAY).await;
-                if matches!(refusal, Refusal::Temporary(_)) {
-                    return None;
-                }
                 response.error_code = Code::SaslAuthenticationFailed.code();
-                response.error_message = Some(text(cause));
+                response.error_message = Some(text(rules::told(refusal)?));
             }
         }
         if let Some(end) = self.expires_at.filter(|_| version >= 1) {
@@ -320,24 +344,28 @@ impl<'a> Login<'a> {
     }
 
     fn shake_hands(&mut self, version: i16, step: Step, name: &str) -> Reply {
-        let is_renewal = self.expires_at.is_some();
-        let names = self.mechanisms().map(|it| text(it.0)).collect();
-        let chosen = self.mechanisms().find(|it| it.0 == name);
-        let code = match chosen {
-            _ if !matches!(step, Step::Start) && !is_renewal => Code::IllegalSaslState.code(),
-            // Version 0 continues outside the Kafka protocol.
-            _ if version == 0 => Code::UnsupportedVersion.code(),
-            None => Code::UnsupportedSaslMechanism.code(),
-            Some((_, step)) => {
-                self.step = step;
-                0
-            }
+        let asker = Asker {
+            is_encrypted: self.is_encrypted,
+            has_tokens: self.gate.tokens.is_some(),
+            has_begun: !matches!(step, Step::Start),
+            is_renewal: self.expires_at.is_some(),
         };
-        if code != 0 || !is_renewal {
-            self.set_principal(None, None);
+        let offered = self.mechanisms().filter(|it| asker.may_use(it.1));
+        let mut response = SaslHandshakeResponse::default()
+            .with_mechanisms(offered.map(|it| text(it.0)).collect());
+        let chosen = self.mechanisms().find(|it| it.0 == name);
+        self.is_under_way.set(true);
+        match asker.shake_hands(version, chosen.as_ref().map(|it| it.1)) {
+            Ok(()) => self.step = chosen.map_or(Step::Done, |it| it.2),
+            Err((code, cause)) => {
+                self.report(cause);
+                response.error_code = code.code();
+            }
         }
-        let response = SaslHandshakeResponse::default().with_error_code(code);
-        Reply::Handshake(response.with_mechanisms(names))
+        if response.error_code != 0 || !asker.is_renewal {
+            self.log_out();
+        }
+        Reply::Handshake(response)
     }
 
     /// Returns the server's next message.
@@ -357,13 +385,16 @@ impl<'a> Login<'a> {
                     .ok_or("the SCRAM message is malformed")?;
                 let proof = Proof::Scram(challenge.verifier.clone());
                 self.claim(&policy, &challenge.user, proof);
+                self.has_password = policy.verifier(&challenge.user, mechanism.name).is_some();
                 let reply = challenge.message.clone();
                 self.step = Step::Challenged(Box::new(challenge));
                 return Ok(reply);
             }
             Step::Challenged(challenge) => {
-                let reply = challenge.verify(message).ok_or(WRONG_PASSWORD)?;
-                self.admit()?;
+                let answer = challenge.parse(message);
+                let answer = answer.ok_or("the SCRAM message does not answer the challenge")?;
+                let reply = challenge.verify(answer).ok_or(self.password_failure())?;
+                self.admit(None)?;
                 return Ok(reply);
             }
             Step::Password => {
@@ -372,6 +403,7 @@ impl<'a> Login<'a> {
                 let named = |name: &str| MECHANISMS.into_iter().find(|it| it.name == name);
                 let latest = policy.latest_verifier(user);
                 let known = latest.and_then(|it| Some((named(&it.mechanism)?, it.clone())));
+                self.has_password = known.is_some();
                 let [.., usual] = MECHANISMS;
                 let (mechanism, verifier) =
                     known.unwrap_or_else(|| (usual, usual.decoy(&secret, user)));
@@ -381,8 +413,8 @@ impl<'a> Login<'a> {
                 let password = password.to_owned();
                 let check = move || mechanism.matches(&verifier, &password);
                 let is_right = self.in_turn(check).await?;
-                is_right.then_some(()).ok_or(WRONG_PASSWORD)?;
-                self.admit()?;
+                is_right.then_some(()).ok_or(self.password_failure())?;
+                self.admit(None)?;
             }
             Step::Token => self.accept_token(message).await?,
             Step::Start | Step::Done => return Err("no SASL exchange is in progress".into()),
@@ -411,7 +443,7 @@ impl<'a> Login<'a> {
             Err(_) => {
                 self.serial = self.gate.security.policy().serial(&name);
                 self.claimed = Some(Principal::User(name));
-                self.admit()?;
+                self.admit(None)?;
             }
         }
         self.expires_at = Some(verified_at + lifetime.min(SESSION_MAX));

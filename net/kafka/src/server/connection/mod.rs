@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, BrokerId};
 use kafka_protocol::protocol::StrBytes;
-use ringwood_net::security::{Principal, handshake_failure};
+use ringwood_net::security::handshake_failure;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
@@ -127,15 +127,15 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login<'_>) ->
             login.is_encrypted = true;
             if login.port.accepts(Method::Certificate, security) {
                 security.await_policy().await;
-                let chain = stream.get_ref().1.peer_certificates();
-                let (principal, certificate) = security.holder(chain.unwrap_or_default()).unzip();
-                login.set_principal(principal, certificate);
+                login.accept_certificates(
+                    stream.get_ref().1.peer_certificates().unwrap_or_default(),
+                );
             }
             let (reader, writer) = tokio::io::split(stream);
             serve_requests(broker, incoming, reader, writer, login).await;
         }
         _ if login.port.accepts(Method::Plaintext, security) => {
-            login.set_principal(Some(Principal::Anonymous), None);
+            login.accept_plaintext();
             serve_requests(broker, incoming, incoming, writer, login).await;
         }
         _ => {
@@ -211,7 +211,8 @@ impl Connection<'_> {
             // A connection has one such request at a time, and holds it outside the budget.
             let is_token = login.awaits_token();
             if is_token && size > TOKEN_REQUEST_SIZE_MAX {
-                return self.refuse("its token exceeds 32 KiB");
+                login.report("its token exceeds 32 KiB");
+                return None;
             }
             if size > ALLOWANCE && !is_token {
                 login.user()?;
@@ -255,7 +256,8 @@ impl Connection<'_> {
             let (header, mut body) =
                 request::decode_header(bytes).map_or_else(|cause| self.refuse(&cause), Some)?;
             if is_token && header.key != ApiKey::SaslAuthenticate {
-                return self.refuse("it sent another request during its login");
+                login.report("it sent another request during its login");
+                return None;
             }
             let work = match header.key {
                 ApiKey::ApiVersions => Work::ApiVersions,
