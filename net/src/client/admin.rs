@@ -330,10 +330,23 @@ impl Client {
         node: NodeId,
         request: serde_json::Value,
     ) -> Result<serde_json::Value, CatalogError> {
+        self.poll_listener(node, request, Duration::ZERO).await
+    }
+
+    /// The same for a request that the listener may hold for as long as `wait`.
+    #[doc(hidden)]
+    pub async fn poll_listener(
+        &self,
+        node: NodeId,
+        request: serde_json::Value,
+        wait: Duration,
+    ) -> Result<serde_json::Value, CatalogError> {
         let (calls, cluster) = (&self.shared().calls, self.shared().cluster());
         let found = cluster.nodes.iter().find(|it| it.id == node);
         let found = found.ok_or_else(|| CatalogError::Unreachable("unknown node".into()))?;
-        calls.call_listener((node, &found.address), request).await
+        calls
+            .call_listener((node, &found.address), request, wait)
+            .await
     }
 
     /// Tells all nodes to even out the logs that they lead, including those transferred by hand.

@@ -223,13 +223,14 @@ impl Calls {
         &self,
         (node, address): (NodeId, &str),
         request: Value,
+        wait: Duration,
     ) -> Result<Value, CatalogError> {
         let channel = match timeout(CONNECT_TIMEOUT, self.channel(address, true)).await {
             Ok(Ok(channel)) if channel.node == node => channel,
             _ => return Err(CatalogError::Unreachable(address.into())),
         };
         let request = Request::Local(Local::Listener(request));
-        match timeout(self.timeout, channel.call(&request)).await {
+        match timeout(self.timeout + wait, channel.call(&request)).await {
             Ok(Ok(Ok(answer))) => Ok(answer),
             Ok(Ok(Err(CallError::Refused(refusal)))) => Err(refusal.into()),
             Ok(Ok(Err(CallError::Unavailable(reason)))) => Err(CatalogError::Unavailable(reason)),

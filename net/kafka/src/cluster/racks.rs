@@ -49,7 +49,7 @@ impl Cluster {
         }
         let view = match view {
             Some(view) => view,
-            None => view.insert(self.recent_view().await),
+            None => view.insert(self.recent_view(&self.shared.default_port).await),
         };
         let Some(state) = view.status.logs.get(&log.name) else {
             return Replica::Leader;

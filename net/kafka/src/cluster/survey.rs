@@ -216,11 +216,17 @@ pub(crate) struct View {
     /// The host and port of each listener whose node answers, for one port. It has at least this one.
     pub(crate) brokers: BTreeMap<NodeId, (String, u16)>,
     pub(crate) coordinator: Option<NodeId>,
+    /// The coordinator runs, but its node lacks the port.
+    pub(crate) needs_stand_in: bool,
 }
 
 impl View {
+    /// The broker to which clients send their requests for the coordinator.
     pub(crate) fn coordinator(&self) -> Option<(&NodeId, &(String, u16))> {
-        self.brokers.get_key_value(&self.coordinator?)
+        match self.needs_stand_in {
+            true => self.brokers.first_key_value(),
+            false => self.brokers.get_key_value(&self.coordinator?),
+        }
     }
 
     /// Any listener can administer the cluster.
@@ -336,22 +342,24 @@ impl Cluster {
     }
 
     /// A view that may be [`AGE_MAX`] old.
-    pub(crate) async fn recent_view(&self) -> View {
+    pub(crate) async fn recent_view(&self, port: &Port) -> View {
         match (self.survey.status.recent(), self.survey.leases.recent()) {
-            (Some(status), Some(leases)) => {
-                self.view_of(&self.shared.default_port, status, &leases)
-            }
-            _ => self.view().await,
+            (Some(status), Some(leases)) => self.view_of(port, status, &leases),
+            _ => self.view_from(port).await,
         }
     }
 
     fn view_of(&self, port: &Port, status: Rc<ClusterStatus>, leases: &Leases) -> View {
-        let brokers = (leases.of(&port.name).iter())
+        let brokers: BTreeMap<_, _> = (leases.of(&port.name).iter())
             .filter(|(node, _)| is_up(&status, **node))
             .chain([(&self.node(), &port.advertised())])
             .filter_map(|(node, address)| Some((*node, split_address(address)?)))
             .collect();
+        let lacks_port = |it: NodeId| {
+            is_up(&status, it) && leases.of(DEFAULT).contains_key(&it) && !brokers.contains_key(&it)
+        };
         View {
+            needs_stand_in: leases.coordinator.is_some_and(lacks_port),
             coordinator: leases.coordinator,
             status,
             brokers,

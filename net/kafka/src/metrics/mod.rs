@@ -38,6 +38,8 @@ pub struct Counters {
     pub stalled_offsets: AtomicU64,
     /// The partitions that it has added to transactions for Produce requests.
     pub added_partitions: AtomicU64,
+    /// The requests that it has passed to a coordinator whose node lacks their port.
+    pub relayed: AtomicU64,
     /// 1 while it coordinates, and how often it has begun to.
     pub is_coordinator: AtomicU64,
     pub takeovers: AtomicU64,

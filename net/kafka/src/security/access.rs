@@ -4,8 +4,8 @@
 
 use std::iter::once;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use ringwood_core::catalog::access::acl::{Acl, CLUSTER_NAME};
 pub(crate) use ringwood_core::catalog::access::acl::{Kind, Operation};
@@ -14,8 +14,10 @@ use ringwood_core::catalog::access::{
 };
 use ringwood_net::client::admin::Check;
 use ringwood_net::client::{CatalogError, Client};
+use ringwood_net::clock;
 use ringwood_net::security::Security;
 use ringwood_net::security::audit::{self, Actor};
+use serde::{Deserialize, Serialize};
 
 use self::Operation::{
     Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs, IdempotentWrite,
@@ -26,6 +28,8 @@ use crate::port::Port;
 use crate::topic::names::OFFSETS_TOPIC;
 use crate::wire::Code;
 
+/// The bits of a connection's number that count. The others tell processes apart.
+const CONNECTION_BITS: u32 = 40;
 const NO_USER: &str = "its user has no grants or ACLs, or was deleted; see `ringwood user grant`";
 
 /// What a client has logged in with.
@@ -62,7 +66,7 @@ pub(crate) struct User {
     /// A certificate names two users: by its common name, and as in Kafka by its whole subject.
     alias: Option<Arc<Principal>>,
     pub(crate) owner: Owner,
-    /// Numbers the connections in the order of their logins.
+    /// Numbers the connections; see [`is_older`].
     pub(crate) connection: u64,
     /// Where it has connected.
     pub(crate) port: Arc<Port>,
@@ -72,6 +76,32 @@ pub(crate) struct User {
     proof: Arc<(Proof, AtomicBool)>,
     actor: Arc<Actor>,
     security: Security,
+}
+
+/// A user that another listener has admitted.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Delegation {
+    /// The user's name and its alias; empty for a node and for plaintext.
+    names: Vec<String>,
+    node: Option<String>,
+    serial: Option<u64>,
+    connection: u64,
+}
+
+impl Delegation {
+    pub(crate) fn into_user(self, peer: IpAddr, port: &Arc<Port>, security: &Security) -> User {
+        let mut names = self.names.into_iter().map(Principal::User);
+        let principal = names.next().or(self.node.map(Principal::Node));
+        let principal = principal.unwrap_or(Principal::Anonymous);
+        let mut user = User::new(principal, self.serial, Proof::None, peer, port, security);
+        user.connection = self.connection;
+        user.with_alias(names.next())
+    }
+}
+
+/// Whether one connection has logged in before another. Those of different listeners have no order.
+pub(crate) fn is_older(connection: u64, other: u64) -> bool {
+    connection >> CONNECTION_BITS == other >> CONNECTION_BITS && connection < other
 }
 
 /// Who a client is in the audit trail.
@@ -98,7 +128,8 @@ impl User {
         port: &Arc<Port>,
         security: &Security,
     ) -> Self {
-        static LOGIN_COUNT: AtomicU64 = AtomicU64::new(0);
+        static LOGIN_COUNT: LazyLock<AtomicU64> =
+            LazyLock::new(|| AtomicU64::new(clock::random_u64() << CONNECTION_BITS));
         Self {
             connection: LOGIN_COUNT.fetch_add(1, Ordering::Relaxed),
             owner: match &principal {
@@ -119,6 +150,23 @@ impl User {
     pub(crate) fn with_alias(mut self, alias: Option<Principal>) -> Self {
         self.alias = alias.map(Arc::new);
         self
+    }
+
+    pub(crate) fn delegation(&self) -> Delegation {
+        let (mut names, mut node) = (Vec::new(), None);
+        for principal in once(&self.principal).chain(&self.alias) {
+            match &**principal {
+                Principal::Anonymous => {}
+                Principal::Node(name) => node = Some(name.clone()),
+                user => names.extend(user.author()),
+            }
+        }
+        Delegation {
+            names,
+            node,
+            serial: self.serial,
+            connection: self.connection,
+        }
     }
 
     /// Why its connection must end. A user without rights stays, and gets Kafka's errors for that.

@@ -2,6 +2,7 @@
 
 mod connection;
 mod dispatch;
+mod relay;
 mod route;
 mod stalls;
 mod threads;

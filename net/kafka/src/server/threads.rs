@@ -242,7 +242,7 @@ async fn run_jobs(
                 yield_now().await;
             }
             Job::Call(call, reply) => drop(tasks.spawn_local(async move {
-                let _ = reply.send(broker.coordinator.answer_call(call).await);
+                let _ = reply.send(broker.answer_call(call).await);
             })),
             Job::Query(mut it) => drop(tasks.spawn_local(async move {
                 tokio::select! {

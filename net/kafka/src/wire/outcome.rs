@@ -16,8 +16,11 @@ pub(crate) struct FirstError(Arc<AtomicI16>);
 
 impl FirstError {
     pub(crate) fn note(&self, response: &impl Response) {
-        self.0
-            .store(response.first_error().unwrap_or(0), Ordering::Relaxed);
+        self.set(response.first_error().unwrap_or(0));
+    }
+
+    pub(crate) fn set(&self, code: i16) {
+        self.0.store(code, Ordering::Relaxed);
     }
 
     pub(crate) fn get(&self) -> i16 {

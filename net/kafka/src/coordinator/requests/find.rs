@@ -10,9 +10,9 @@ use ringwood_net::client::admin::LogOptions;
 use tokio::time::timeout;
 
 use crate::CATALOG_TIMEOUT;
-use crate::cluster::survey::{NO_BROKER, View, broker_id, is_up};
+use crate::cluster::survey::{NO_BROKER, View, broker_id};
 use crate::coordinator::Coordinator;
-use crate::port::{DEFAULT, Port};
+use crate::port::Port;
 use crate::security::access::{Operation, User};
 use crate::wire::{Code, Error, status, text};
 
@@ -63,14 +63,7 @@ impl Coordinator {
             Ok(()) => self.await_coordinator(port).await,
             Err(_) => self.cluster.view_from(port).await,
         };
-        let (found, name) = (view.coordinator(), &port.name);
-        let is_running = (view.coordinator)
-            .is_some_and(|it| is_up(&view.status, it) && self.cluster.survey().has_listener(it));
-        if found.is_none() && is_running && name != DEFAULT {
-            let cause =
-                format!("the coordinator's node has no listener '{name}'; give it to all nodes");
-            self.log.report(peer, &cause);
-        }
+        let found = view.coordinator();
         let found = is_served.and(found.ok_or(Code::CoordinatorNotAvailable.into()));
         let answer = |key: &String| {
             let allowed = match kind {

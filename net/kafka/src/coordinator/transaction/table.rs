@@ -23,6 +23,7 @@ use crate::coordinator::offsets::{Committed, Offsets, Partition};
 use crate::coordinator::quota::Usage;
 use crate::coordinator::record;
 use crate::coordinator::table::{Groups, NAME_SIZE_MAX, Refusal};
+use crate::security::access::is_older;
 use crate::wire::Code;
 use crate::wire::group::Caller;
 use crate::wire::transaction::{Producer, Sender};
@@ -171,8 +172,8 @@ impl Transactions {
     fn check_order(&mut self, sender: &Sender, connection: u64) -> Result<(), Code> {
         let found = self.get(&sender.id);
         match found.filter(|it| it.current() == sender.producer) {
-            Some(it) if it.connection > connection => return Err(LATE),
-            Some(it) if it.connection < connection => {
+            Some(it) if is_older(connection, it.connection) => return Err(LATE),
+            Some(it) if it.connection != connection => {
                 let mut it = it.into_owned();
                 it.connection = connection;
                 self.put(&sender.id, it);

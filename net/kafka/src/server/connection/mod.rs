@@ -34,6 +34,7 @@ use crate::security::access::User;
 use crate::security::login::{Login, Reply};
 use crate::server::Broker;
 use crate::server::dispatch::{api_versions, is_change};
+use crate::server::relay::is_for_coordinator;
 use crate::server::stalls::Announced;
 use crate::wire::reader::Reader;
 use crate::wire::request::{self, Header, Query, Request};
@@ -81,7 +82,8 @@ enum Work {
     Produce(Submitted),
     Sasl(Reply),
     ApiVersions,
-    Query(Reader, User),
+    /// With the whole request.
+    Query(Reader, User, Bytes),
 }
 
 /// Serves a connection, and closes it unless it authenticates in time.
@@ -253,8 +255,10 @@ impl Connection<'_> {
                 .transfer(&owner, size, read_exact(head.chain(&mut reader), size))
                 .await?;
             let received_at = Instant::now();
-            let (header, mut body) =
-                request::decode_header(bytes).map_or_else(|cause| self.refuse(&cause), Some)?;
+            let (header, mut body) = request::decode_header(bytes.clone())
+                .map_or_else(|cause| self.refuse(&cause), Some)?;
+            // The records of a Produce request must not outlast their append.
+            let bytes = Some(bytes).filter(|_| header.key != ApiKey::Produce);
             if is_token && header.key != ApiKey::SaslAuthenticate {
                 login.report("it sent another request during its login");
                 return None;
@@ -290,7 +294,7 @@ impl Connection<'_> {
                         Request::Query(_) => return None,
                     }
                 }
-                _ => Work::Query(body, login.user()?.clone()),
+                _ => Work::Query(body, login.user()?.clone(), bytes?),
             };
             let queued = Queued {
                 metered,
@@ -418,7 +422,7 @@ impl Connection<'_> {
                     }
                     encode(&header, response)?.into()
                 }
-                Work::Query(mut body, user) => {
+                Work::Query(mut body, user, bytes) => {
                     if memory.0.is_none() || !has_small_reply(header.key) {
                         budget.replies.admit(&owner).await;
                     }
@@ -432,8 +436,17 @@ impl Connection<'_> {
                     }
                     drop((body, memory));
                     let announcer = broker.stalls.on_query(&query);
-                    let answer =
-                        self.answer(&header, query, &user, metered, &mut fetcher, &mut charge);
+                    let bytes = is_for_coordinator(&query).then_some(bytes);
+                    let answer = async {
+                        if let Some(bytes) = bytes
+                            && let Some(frame) =
+                                broker.relay(&header, &bytes, self.peer, &user).await
+                        {
+                            return frame.map(Slices::from);
+                        }
+                        self.answer(&header, query, &user, metered, &mut fetcher, &mut charge)
+                            .await
+                    };
                     let frame = tokio::select! {
                         biased;
                         _ = &mut disconnected, if is_change(header.key) => return None,

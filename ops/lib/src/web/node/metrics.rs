@@ -336,6 +336,7 @@ impl Scrape {
         let count = kafka.stalled_offsets.load(Ordering::Relaxed);
         out.counter("kafka_stalled_offsets", "Connections that were closed because a transaction's offsets did not arrive.", count)?;
         out.counter("kafka_added_partitions", "Partitions that the listener has added to transactions for Produce requests.", kafka.added_partitions.load(Ordering::Relaxed))?;
+        out.counter("kafka_relayed_requests", "Requests that were passed to a coordinator whose node lacks their listener.", kafka.relayed.load(Ordering::Relaxed))?;
         out.gauge("kafka_coordinator", "1 while this node coordinates groups and transactions.", kafka.is_coordinator.load(Ordering::Relaxed))?;
         out.counter("kafka_coordinator_takeovers", "Times that this node has become the coordinator.", kafka.takeovers.load(Ordering::Relaxed))?;
         out.counters("kafka_coordinator_read_bytes", "Records of __kafka_groups that were read before a takeover, and during one.", "phase", [
