@@ -22,7 +22,7 @@ class Load(NamedTuple):
     second_title: str = ""
     kind: Literal[
         "produce", "latency", "follow", "catch-up", "compacted", "huge",
-        "transactions", "failover", "takeover", "join", "leader",
+        "transactions", "failover", "takeover", "join", "leader", "quiet",
     ] = "produce"
     # It takes long to set up and runs no further code, so the warm-up and `flush.messages=1` leave it out.
     is_long: bool = False
@@ -46,6 +46,7 @@ LOADS = {
         "produce 256 B, 1,000 partitions", 1000, 256, SMALL, "", "consume 256 B, 1,000 partitions", is_long=True
     ),
     "compacted": Load("consume a compacted topic", 6, 256, "", "batch.size=65536", kind="compacted", is_long=True),
+    "quiet": Load("latency, 2,000 quiet partitions", 2000, 256, "", kind="quiet", is_long=True),
     "huge": Load("produce 8 MiB, in MiB/s", 1, 256, "--rate 4000", "", "p99 of another topic", "huge"),
     "leader": Load("slowest send when a leader dies", 6, 256, "", kind="leader", is_long=True),
     "transactions": Load("transactions, 1 producer", 6, 256, "", "", "transactions, 16 producers", "transactions"),

@@ -50,7 +50,7 @@ class Runner:
             "produce": self.produce_then_consume, "latency": self.latency, "follow": self.follow,
             "catch-up": self.catch_up, "compacted": self.compacted, "transactions": self.transactions,
             "failover": self.failover, "takeover": self.takeover, "join": self.join,
-            "huge": self.huge, "leader": self.leader,
+            "huge": self.huge, "leader": self.leader, "quiet": self.quiet,
         }
         samples: list[Sample] = []
         try:
@@ -89,7 +89,7 @@ class Runner:
         cpu = (self.cluster.cpu_seconds() - cpu_before) * 1e6 / self.count
         disk_after = device_bytes_written(self.home) if counts_disk else None
         disk = None if disk_after is None or disk_before is None else (disk_after - disk_before) / self.count
-        is_latency = self.load.kind == "latency"
+        is_latency = self.load.kind in ("latency", "quiet")
         self.rates.setdefault((client, title), {})[self.system] = 1000 / value if is_latency else value
         return Sample(self.system, client, title, value, is_latency, cpu, disk, resident)
 
@@ -276,6 +276,17 @@ class Runner:
             output = run(["java", "-cp", f"{self.tools.jars}/*", source, self.cluster.bootstrap, topic.name])
             for title, value in zip((self.load.title, self.load.second_title), output.split(), strict=True):
                 yield Sample(self.system, "tools", title, float(value), True, None, None, None)
+
+    def quiet(self) -> Iterator[Sample]:
+        """Its consumers get a JVM of their own. The servers' CPU time includes their start, so it runs for longer."""
+
+        def work(topic: Topic) -> tuple[int, float]:
+            java = ["java", "-cp", f"{self.tools.jars}/*", str(Path(__file__).with_name("Quiet.java"))]
+            output = run([*java, self.cluster.bootstrap, topic.name, str(5 * self.seconds)])
+            return results(generators.COORDINATED, output)[-1]
+
+        with self.topic() as topic:
+            yield self.measure("tools", self.load.title, partial(work, topic), writes=False)
 
     def restart(self, topic: Topic) -> None:
         """Starts a killed server again, and waits until it has caught up."""
