@@ -1,8 +1,10 @@
 //! The Kafka flags of `serve` and `dev`.
 
 mod certificate;
+mod keys;
 mod listeners;
 mod oauth;
+mod pinned;
 mod tokens;
 
 use std::net::SocketAddr;
@@ -68,10 +70,8 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Keeps the certificates and the provider's keys current, for as long as this runtime runs.
-    pub(super) fn follow(self, listener: &Listener) {
-        for certificate in self.certificates {
-            tokio::spawn(certificate.reload());
-        }
+    pub(super) fn follow(self, node: &Node, listener: &Listener) {
+        tokio::spawn(certificate::follow(self.certificates, node.security()));
         if let Some(provider) = self.provider {
             tokio::spawn(provider.follow(listener.counters()));
         }

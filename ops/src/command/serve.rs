@@ -334,7 +334,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         .map(|builder| kafka::start(builder, &node))
         .transpose()?;
     if let Some((plan, listener)) = plan.zip(kafka.as_ref()) {
-        plan.follow(listener);
+        plan.follow(&node, listener);
     }
     let http = http
         .map(|bound| bound.start(&node, kafka.as_ref()))

@@ -263,7 +263,7 @@ pub fn records(partition: &PartitionData) -> Vec<Record> {
 /// which a consumer continues.
 pub fn commits(partition: &PartitionData, from: i64) -> (Vec<(String, i64)>, i64) {
     let shown = records(partition).into_iter().filter(|it| !it.control);
-let commits = shown.filter_map(|it| {
+    let commits = shown.filter_map(|it| {
         let (mut key, value) = (it.key?, it.value?);
         let (kind, size) = (key.get_i16(), key.get_u16().into());
         let group = String::from_utf8(key[..size].to_vec()).unwrap();

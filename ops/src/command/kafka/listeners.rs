@@ -9,7 +9,7 @@ use ringwood_kafka::port::{DEFAULT, Method, Port};
 use ringwood_ops::cli::address;
 use ringwood_ops::cli::exit::{Exit, Failure};
 
-use super::certificate::{Certificate, Served};
+use super::certificate::Served;
 
 /// With the default one. Each has a lease and a metric.
 const LISTENER_COUNT_MAX: usize = 8;
@@ -55,6 +55,15 @@ pub(super) struct Flags {
     )]
     #[arg(value_parser = |it: &str| named(it, |it| Ok(PathBuf::from(it))))]
     kafka_listener_cert: Vec<(String, PathBuf)>,
+    /// Private key of that certificate, if it is in another file
+    #[arg(
+        long,
+        requires = "kafka",
+        value_name = "NAME=FILE,..",
+        value_delimiter = ','
+    )]
+    #[arg(value_parser = |it: &str| named(it, |it| Ok(PathBuf::from(it))))]
+    kafka_listener_key: Vec<(String, PathBuf)>,
 }
 
 fn named<T>(text: &str, parse: fn(&str) -> Result<T, String>) -> Result<(String, T), String> {
@@ -138,12 +147,20 @@ impl Flags {
     }
 
     pub(super) fn add_certificates(&self, ports: &mut [Port]) -> Result<Vec<Arc<Served>>, Failure> {
-        let mut all = Vec::new();
+        let (mut all, mut keys) = (Vec::new(), self.kafka_listener_key.clone());
         for (name, path) in &self.kafka_listener_cert {
             let slot = slot(ports, ("cert", name), |it| &mut it.certificate)?;
-            let served = Arc::new(Served::new(name, Certificate::load(path, None)?));
+            let key = keys
+                .extract_if(.., |it| it.0 == *name)
+                .next()
+                .map(|it| it.1);
+            let served = Arc::new(Served::load(name, path, key.as_deref())?);
             *slot = Some(served.clone());
             all.push(served);
+        }
+        if let Some((name, _)) = keys.first() {
+            let cause = format!("--kafka-listener-key gives '{name}' a key without a certificate");
+            return Err(usage(cause, "remove it, or add --kafka-listener-cert"));
         }
         Ok(all)
     }

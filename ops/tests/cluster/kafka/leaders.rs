@@ -5,9 +5,7 @@ use std::process::Stdio;
 
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::fetch_response::PartitionData;
-use kafka_protocol::messages::{
-    BrokerId, FetchRequest, MetadataRequest, MetadataResponse
-};
+use kafka_protocol::messages::{BrokerId, FetchRequest, MetadataRequest, MetadataResponse};
 use kafka_protocol::records::Record;
 use ringwood_testing::http::scrape;
 use ringwood_testing::kafka::{Raw, fetch, produce, record, records, text};
@@ -196,7 +194,6 @@ fn a_consumer_reads_in_its_rack(racks: &Racks) {
         Code::OffsetOutOfRange.code()
     );
 }
-
 
 /// librdkafka, without a group. The records that replace the lost ones reach beyond its position.
 fn a_consumer_goes_back_after_a_recovery(mut racks: Racks) {

@@ -14,7 +14,7 @@ use tokio_rustls::rustls::{ServerConfig, ServerConnection};
 use super::{await_log, issue_node, log_of, secure_fleet, serve};
 
 /// Writes `certs/expired-UNIT.crt` and its key: a certificate for `n1` that expired in 2021.
-fn issue_expired(fleet: &Fleet, unit: &str) {
+pub(super) fn issue_expired(fleet: &Fleet, unit: &str) {
     let read = |name| fs::read_to_string(fleet.dir(name)).unwrap();
     let issuer = Issuer::from_ca_cert_pem(
         &read("certs/ca.crt"),

@@ -7,10 +7,13 @@ use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::{
     MetadataRequest, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
 };
+use ringwood_core::catalog::access::acl::{Kind, Operation};
 use ringwood_testing::http::scrape;
-use ringwood_testing::kafka::{Raw, text};
+use ringwood_testing::kafka::{Raw, record, text};
 use ringwood_testing::{Fleet, command, eventually, feed, stderr, unused_address};
 
+use super::acls::{acl, create};
+use super::certificates::issue_expired;
 use super::{await_log, log_of, secure_fleet, serve};
 use crate::kafka::python::has_clients;
 
@@ -146,4 +149,60 @@ fn each_listener_admits_only_its_own_logins_and_plain_takes_the_password_of_scra
     eventually("the new certificate is shown", || {
         list(&fleet, &outside, "next", 2).status.success()
     });
+}
+
+#[test]
+fn logins_that_kafka_admits_work_beside_a_listener_with_an_expired_certificate() {
+    let [default, outside, old] = [(); 3].map(|()| unused_address());
+    let mut fleet = secure_fleet(1, "--logs app-0", "");
+    issue_expired(&fleet, "kafka");
+    fs::rename(fleet.dir("certs/expired-kafka.key"), fleet.dir("old.pem")).unwrap();
+    let flags = format!(
+        "--tls-cert certs/n1.crt --kafka {default} --kafka-listener outside={outside},old={old} --kafka-listener-logins outside=plain \
+         --kafka-listener-cert old=certs/expired-kafka.crt --kafka-listener-key old=old.pem"
+    );
+    serve(&mut fleet, "n1", &flags);
+    await_log(&fleet, "n1", "listener 'old': its certificate has expired");
+    fleet.await_health();
+    eventually("the status warns", || {
+        (fleet.json("status")["warnings"].to_string()).contains("a Kafka listener of n1")
+    });
+    let connect = |address, user| Raw::connect_as(address, &fleet.dir("certs"), user);
+    let mut admin = connect(&default, "admin");
+    let mut allow = |user, operation, topic| {
+        assert_eq!(
+            create(&mut admin, &[acl(user, operation, Kind::Topic, topic)]),
+            [0]
+        );
+    };
+
+    // A listener for passwords ignores certificates, and a user may log in before its first ACL.
+    fleet.feed("user password bob", PASSWORD);
+    fleet.run("cert init --dir other");
+    for kind in ["crt", "key"] {
+        let [from, to] =
+            ["other/admin", "certs/foreign"].map(|it| fleet.dir(&format!("{it}.{kind}")));
+        fs::copy(from, to).unwrap();
+    }
+    let mut bob = connect(&outside, "foreign");
+    begin_login(&mut bob, "PLAIN", format!("\0bob\0{PASSWORD}"));
+    assert_eq!(end_login(&mut bob).unwrap().error_code, 0);
+    let write = |raw: &mut Raw| raw.produce("app", 0, record("x")).error_code;
+    assert_eq!(write(&mut bob), Code::TopicAuthorizationFailed.code());
+    allow("bob", Operation::Write, "app");
+    assert_eq!(write(&mut bob), 0);
+    shake_hands(&mut connect(&outside, "admin"), "GSSAPI");
+    await_log(&fleet, "n1", "does not accept its SASL mechanism");
+
+    // A certificate has the rights of its subject, also beside those of its common name.
+    fleet.run("cert issue --user alice");
+    allow("CN=alice", Operation::Write, "app");
+    assert_eq!(write(&mut connect(&default, "alice")), 0);
+    allow("alice", Operation::Describe, "other");
+    allow("CN=alice", Operation::Create, "new");
+    let mut alice = connect(&default, "alice");
+    assert_eq!(
+        (write(&mut alice), alice.create("new", 1, 1, &[]).error_code),
+        (0, 0)
+    );
 }

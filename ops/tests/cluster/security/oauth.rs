@@ -28,7 +28,7 @@ use crate::kafka::python::has_clients;
 /// Of the tokens that real clients get, in seconds.
 const LIFETIME: u64 = 10;
 
-/// It serves HTTPS with the certificate of `n1`, and HTTP on the same port.
+/// It serves HTTPS with a self-signed certificate, and HTTP on the same port.
 struct Provider {
     address: String,
     dir: PathBuf,
@@ -48,8 +48,10 @@ impl Provider {
         for key in ["old", "new"] {
             succeed(&mut it.openssl(&format!("genrsa -out {key}.pem 2048")), "");
         }
-        let chain = vec![CertificateDer::from_pem_file(it.dir.join("n1.crt")).unwrap()];
-        let key = PrivateKeyDer::from_pem_file(it.dir.join("n1.key")).unwrap();
+        let request = "req -x509 -key old.pem -subj /CN=provider -out provider.crt";
+        succeed(&mut it.openssl(request), "");
+        let chain = vec![CertificateDer::from_pem_file(it.dir.join("provider.crt")).unwrap()];
+        let key = PrivateKeyDer::from_pem_file(it.dir.join("old.pem")).unwrap();
         #[allow(deprecated, reason = "the nodes use this provider too")]
         let provider = rustls::crypto::ring::default_provider();
         let config = ServerConfig::builder_with_provider(Arc::new(provider));
@@ -152,7 +154,7 @@ impl Setup {
         let (broker, http, issuer) = (unused_address(), unused_address(), provider.issuer());
         let flags = format!(
             "--tls-cert certs/n1.crt --tls-mode allow --http {http} --kafka {broker} --kafka-oauth-issuer {issuer} \
-             --kafka-oauth-audience kafka --kafka-oauth-ca certs/ca.crt"
+             --kafka-oauth-audience kafka --kafka-oauth-ca certs/provider.crt"
         );
         let report = fleet.run(&format!("serve n1 --check {flags}"));
         assert!(report.contains("keys of the provider: 1"), "{report}");
@@ -238,12 +240,16 @@ fn a_token_admits_its_user_until_it_expires_and_keys_outlast_an_outage() {
         (json!({"exp": now() - 1}), "expired"),
         (json!({"aud": "other"}), "another audience"),
         (json!({"iss": "https://other"}), "another issuer"),
-        (json!({"sub": "admin"}), "no grants"),
     ] {
         let mut raw = it.connect();
         let found = cause(it.log_in(&mut raw, "old", &changes));
         assert!(found.contains(expected) && !is_served(&mut raw), "{found}");
     }
+    // A user without rights may be about to get some, so its client has to try again.
+    assert_eq!(
+        it.log_in(&mut it.connect(), "old", &json!({"sub": "admin"})),
+        None
+    );
     let groups = |size| json!({"groups": "g".repeat(size)});
     assert_eq!(it.log_in(&mut it.connect(), "old", &groups(30_000)), None);
 

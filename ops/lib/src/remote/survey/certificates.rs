@@ -16,7 +16,7 @@ const NAME_COUNT_MAX: usize = 5;
 pub(super) struct Certificate {
     /// `None` for the client's own.
     node: Option<String>,
-    /// `node`, `client` or `ca`.
+    /// `node`, `listener`, `client` or `ca`.
     kind: &'static str,
     expires_at: String,
     expires_soon: bool,
@@ -40,6 +40,7 @@ pub(super) fn certificates(overview: Option<&Overview>, own: Option<Expiries>) -
         };
         all.push(describe(kind, expiries.own));
         all.extend(expiries.ca.map(|it| describe("ca", it)));
+        all.extend(expiries.listener.map(|it| describe("listener", it)));
     }
     all
 }
@@ -82,6 +83,9 @@ pub(super) fn warnings(all: &[Certificate]) -> Vec<String> {
         let renew = "renew with 'ringwood cert issue --force'";
         match kind {
             "ca" => format!("the CA's certificate expires at {at}; replace the CA"),
+            "listener" => format!(
+                "the certificate of a Kafka listener of {first} expires at {at}{later}; the server log names it"
+            ),
             "client" => format!("your certificate expires at {at}; {renew}"),
             _ => format!("the certificate of {first} expires at {at}{later}; {renew}"),
         }

@@ -118,11 +118,11 @@ impl Scrape {
     }
 
     fn certificates(&self, out: &mut Writer<'_>) -> fmt::Result {
-        let Some(Expiries { own, ca }) = self.certificates else {
+        let Some(Expiries { own, ca, listener }) = self.certificates else {
             return Ok(());
         };
         out.gauge("revoked_certificates", "Revoked certificates that this node knows of.", self.revoked_count as u64)?;
-        let kinds = || [("node", own)].into_iter().chain(ca.map(|it| ("ca", it)));
+        let kinds = || [("node", own)].into_iter().chain(ca.map(|it| ("ca", it))).chain(listener.map(|it| ("listener", it)));
         let times = kinds().map(|(kind, it)| (kind, it.at));
         out.gauges("certificate_expiry_time_seconds", "When the certificate expires, in Unix time.", "kind", times)?;
         let now = ringwood_net::clock::date().0.cast_signed();
