@@ -27,7 +27,7 @@ fn the_high_watermark_rises_behind_an_open_transaction() {
         assert!(records(&found).is_empty());
     }
     reader.send(12, &request);
-    assert_eq!(writer.call(3, &commit).error_code, 0);
+    assert_eq!(broker.connect().call(3, &commit).error_code, 0);
     let found = &reader.receive::<FetchRequest>(12).unwrap().responses[0].partitions[0];
     assert_eq!((found.last_stable_offset, records(found).len()), (5, 5));
 }
