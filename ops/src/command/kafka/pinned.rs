@@ -14,13 +14,17 @@ struct Pinned {
     chains: Arc<WebPkiServerVerifier>,
 }
 
-/// The process must have a default cryptography provider.
 pub(super) fn config(trusted: Vec<CertificateDer<'static>>) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(trusted.iter().cloned());
-    let chains = WebPkiServerVerifier::builder(roots.into()).build();
+    #[expect(deprecated, reason = "the nodes use the same provider")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let chains =
+        WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider)).build();
     let chains = chains.map_err(|it| it.to_string())?;
-    let builder = ClientConfig::builder().dangerous();
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = builder.map_err(|it| it.to_string())?.dangerous();
     Ok(
         (builder.with_custom_certificate_verifier(Arc::new(Pinned { trusted, chains })))
             .with_no_client_auth(),
