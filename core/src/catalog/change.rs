@@ -419,6 +419,9 @@ pub struct Plan {
     /// The same for whole racks, if the cluster has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rack_failures_tolerated: Option<Tolerance>,
+    /// Why the change does only a part of what was asked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incomplete: Option<Refusal>,
     /// The state of the cluster that the plan was made for.
     pub version: u64,
 }

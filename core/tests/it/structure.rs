@@ -56,7 +56,7 @@ const KAFKA: &[&str] = &[
 const BENCH: &[&str] = &[
     "html",
     "findings",
-    "annotated",
+    "annotated difference",
     "levers objective",
     "repeats sweep",
     "readers runs text",
@@ -65,7 +65,7 @@ const BENCH: &[&str] = &[
     "target",
     "failover stamp",
     "workload",
-    "causes floor_report in_flight",
+    "causes control floor_report in_flight",
     "breakdown comparison floor gossip hiccups relay tally witness",
     "intervals writer",
     "environment histogram offer payload reading rounding schedule wait",

@@ -428,6 +428,16 @@ pub fn init_founder(
     write_new(dir, &text, has_catalog.then_some(&catalog))
 }
 
+/// Checks a new node's directory, and a founder's layout, without changing anything.
+#[doc(hidden)]
+pub fn check_init(dir: &Path, layout: Option<&Layout>) -> Result<(), ConfigError> {
+    layout.map_or(Ok(()), |it| it.check().and_then(|()| it.check_new()))?;
+    match dir.exists() {
+        true => create_empty(dir),
+        false => Ok(()),
+    }
+}
+
 fn create_empty(dir: &Path) -> Result<(), ConfigError> {
     let path = dir.to_owned();
     match create_dir_durably(dir).and_then(|()| is_unused(dir)) {

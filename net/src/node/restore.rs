@@ -71,6 +71,23 @@ impl Restore {
         })
     }
 
+    /// Checks what [`begin`](Self::begin) does, and returns the logs whose records the node would get.
+    pub fn plan(
+        dir: &Path,
+        layout: &Layout,
+        shard_count: u16,
+        source: Source<'_>,
+    ) -> Result<Vec<GroupId>, StartError> {
+        let node = Restored::new(layout, shard_count, source)?;
+        if !Restored::is_unfinished(dir) {
+            crate::config::check_init(dir, None)?;
+        }
+        let logs = node.catalog.topology().logs.iter();
+        let held = logs
+            .filter(|(_, it)| it.voters.contains(&node.identity.node) && it.restoring.is_none());
+        Ok(held.map(|(group, _)| *group).collect())
+    }
+
     /// The node in the new cluster.
     #[must_use]
     pub fn identity(&self) -> &Identity {

@@ -140,9 +140,10 @@ impl Plan {
                 usize::from(topology.shard_count) * thread_count,
                 core_count(),
             );
-            if wanted > cores && !report.active.is_empty() {
+            if wanted >= cores && !report.active.is_empty() {
                 notices.report(format!(
-                    "polled mode needs {wanted} cores, two for each shard, and is slow with {cores}"
+                    "polled mode is slow without spare cores: it keeps {wanted} busy, two for each shard, \
+                     and this node has {cores} for all its threads and the kernel"
                 ));
             }
         }

@@ -16,6 +16,8 @@ use ringwood_ops::transfer::append::options::Options;
 use ringwood_ops::transfer::append::{Ending, Source, append, record_size_max, tally};
 use ringwood_ops::transfer::failure::{append_failure, source_failure};
 
+use super::unasked::{Unasked, print_steps};
+
 /// Append each line of stdin as a record
 ///
 /// Lines may contain any bytes. A record is acknowledged once a majority of nodes has it on disk.
@@ -63,6 +65,8 @@ pub(crate) struct Args {
     skip: u64,
     #[command(flatten)]
     options: Options,
+    #[command(flatten)]
+    flags: Unasked,
 }
 
 impl Args {
@@ -113,6 +117,12 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         && let Some(size_max) = record_size_max(&client, &args.log).await
     {
         args.check_size(size_max)?;
+    }
+    if args.flags.dry_run {
+        let what = args.count.map_or("each line of the input".into(), |it| {
+            format!("{} records", it - args.skip)
+        });
+        return print_steps(global, &[format!("append {what} to {}", args.log)]);
     }
     let (tally, ending) = append(
         &client,

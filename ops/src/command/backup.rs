@@ -69,6 +69,8 @@ enum Subcommand {
         /// Leave out these logs or topics; a restored cluster does not have them
         #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
         exclude: Vec<String>,
+        #[command(flatten)]
+        flags: Unasked,
     },
     /// List the backups
     List {
@@ -140,6 +142,8 @@ struct RestoreArgs {
     /// Leave the records of these logs or topics to 'backup restore-log', which can pass them on to an archive
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     defer: Vec<String>,
+    #[command(flatten)]
+    flags: Unasked,
 }
 
 impl Choice {
@@ -169,6 +173,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             location,
             full,
             exclude,
+            flags,
         } => {
             let client = connect(global).await?;
             let options = Options {
@@ -176,6 +181,9 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 excluded: Excluded::new(exclude, |it| client.log_id(it).is_some())?,
                 has_tls: global.tls.load()?.is_some(),
             };
+            if flags.dry_run {
+                return manage::plan_backup(&client, &location, &options, global).await;
+            }
             let store = Store::open(&location, true, timeout(global)).await?;
             let it = create(&client, &store, &options).await?;
             last::record(&client, it.manifest.cut_ms.0).await;
@@ -342,6 +350,23 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
         error => refusal::of_start(error),
     };
     let disk_failure = |error| refusal::of_disk(&error);
+    if args.flags.dry_run {
+        let held = Restore::plan(&args.dir, &layout, shard_count, source).map_err(failure)?;
+        let size = show(
+            held.iter()
+                .filter_map(|it| manifest.logs.get(it))
+                .map(|it| it.size())
+                .sum(),
+        );
+        warn(&warnings);
+        let (node, dir) = (&layout.node, args.dir.display());
+        return print_steps(
+            global,
+            &[format!(
+                "create {node} in {dir}, with {size} from backup {id}"
+            )],
+        );
+    }
     let mut node = Restore::begin(&args.dir, &layout, shard_count, source).map_err(failure)?;
     let (me, logs) = (node.identity().node, &node.topology().logs);
     let held = manifest

@@ -15,6 +15,7 @@ use tokio_rustls::rustls::pki_types::DnsName;
 
 use super::admin::certificates;
 use super::admin::user::parse_user;
+use super::unasked::{Unasked, print_steps, writing};
 
 /// Create a CA, and issue or revoke TLS certificates for nodes and users
 #[derive(Debug, clap::Args)]
@@ -47,6 +48,8 @@ enum Subcommand {
         /// Lifetime of the CA
         #[arg(long, value_name = "AGE", default_value = "10years", value_parser = parse_lifetime)]
         valid_for: Duration,
+        #[command(flatten)]
+        flags: Unasked,
     },
     /// Issue or renew a certificate: NAME.crt and NAME.key
     #[command(group = clap::ArgGroup::new("subject").required(true))]
@@ -69,6 +72,8 @@ enum Subcommand {
         /// Replace existing files
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        flags: Unasked,
     },
     #[command(flatten)]
     Cluster(certificates::Subcommand),
@@ -77,8 +82,20 @@ enum Subcommand {
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     match args.subcommand {
         Subcommand::Cluster(it) => return certificates::run(it, global).await,
-        Subcommand::Init { dir, valid_for } => {
-            let authority = Authority(&dir);
+        Subcommand::Init {
+            dir,
+            valid_for,
+            flags,
+        } => {
+            let (authority, admin) = (
+                Authority(&dir),
+                ["crt", "key"].map(|it| format!("{FIRST_ADMIN}.{it}")),
+            );
+            if flags.dry_run {
+                authority.check_is_new()?;
+                let files = [CA_FILE, CA_KEY_FILE, GOSSIP_KEY_FILE, &admin[0], &admin[1]];
+                return print_steps(global, &files.map(|it| writing(&dir.join(it))));
+            }
             authority.create(valid_for)?;
             let admin = authority.issue(Subject::User(FIRST_ADMIN), valid_for.min(YEAR))?;
             let dir = dir.display();
@@ -99,6 +116,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             dir,
             valid_for,
             force,
+            flags,
         } => {
             let (authority, is_node) = (Authority(&dir), node.is_some());
             let name = node.or(user).expect("one of them is required");
@@ -110,6 +128,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                     format!("{} exists already", path.display()),
                 )
                 .fix("add --force to renew it"));
+            }
+            if flags.dry_run {
+                authority.check_issuer()?;
+                return print_steps(global, &files.map(|it| writing(&it)));
             }
             let old = certificates::read(&path);
             authority.issue(

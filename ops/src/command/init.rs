@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
+use ringwood_core::id::NodeId;
 use ringwood_core::limits::SHARD_COUNT_MAX;
-use ringwood_net::client::admin::MemberState;
+use ringwood_net::client::admin::{Change, MemberState};
 use ringwood_net::cluster::default_logs;
-use ringwood_net::config::ConfigError;
+use ringwood_net::config::{ConfigError, check_init};
 use ringwood_net::node::core_count;
 use ringwood_net::security::Principal;
 use ringwood_net::{JoinError, Layout, VoterAddress};
@@ -13,6 +14,8 @@ use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::{Global, parse_address, parse_name};
 use ringwood_ops::cli::{output, refusal};
 use ringwood_ops::remote::connect;
+
+use super::unasked::{Unasked, print_steps};
 
 /// Create a node's data directory
 ///
@@ -71,27 +74,44 @@ pub(crate) struct Args {
     /// With --join: its rack or zone (founders use 'serve --rack')
     #[arg(long, value_name = "NAME", value_parser = parse_name, requires = "join", conflicts_with = "voters")]
     rack: Option<String>,
+    #[command(flatten)]
+    flags: Unasked,
 }
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     if let Some(address) = args.address.clone() {
         return join(args, address, global).await;
     }
-    found(args)
+    if args.flags.dry_run {
+        let layout = args.layout();
+        check_init(&args.dir, Some(&layout)).map_err(|it| layout_failure(&it))?;
+        let (dir, Layout { node, cluster, .. }) = (args.dir.display(), layout);
+        return print_steps(
+            global,
+            &[format!(
+                "create {node} of the new cluster {cluster} in {dir}"
+            )],
+        );
+    }
+    found(&args)
 }
 
-fn found(args: Args) -> Result<Exit, Failure> {
-    let logs = if args.logs.is_empty() {
-        default_logs()
-    } else {
-        args.logs
-    };
-    let layout = Layout {
-        cluster: args.cluster.unwrap_or_default(),
-        node: args.node,
-        voters: args.voters,
-        logs,
-    };
+impl Args {
+    fn layout(&self) -> Layout {
+        Layout {
+            cluster: self.cluster.clone().unwrap_or_default(),
+            node: self.node.clone(),
+            voters: self.voters.clone(),
+            logs: match self.logs.is_empty() {
+                true => default_logs(),
+                false => self.logs.clone(),
+            },
+        }
+    }
+}
+
+fn found(args: &Args) -> Result<Exit, Failure> {
+    let layout = args.layout();
     let shard_count = usize::from(args.shards.unwrap_or(1));
     ringwood_net::init_sharded(&args.dir, &layout, shard_count)
         .map_err(|it| layout_failure(&it))?;
@@ -168,6 +188,28 @@ async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Fail
         .fix("use the new node's own certificate"));
     }
     let cluster = client.cluster().name;
+    if args.flags.dry_run {
+        check_init(&args.dir, None).map_err(|it| layout_failure(&it))?;
+        let step = format!(
+            "create {} in {}, and register it with cluster {cluster}",
+            args.node,
+            args.dir.display()
+        );
+        let change = Change::Register {
+            node: NodeId(ringwood_net::clock::random_u64().max(1)),
+            name: args.node,
+            address,
+            rack: args.rack.unwrap_or_default(),
+        };
+        let plan = client
+            .plan(&change)
+            .await
+            .map_err(connect::catalog_failure)?;
+        plan.warnings
+            .iter()
+            .for_each(|it| output::message(format!("warning: {it}")));
+        return print_steps(global, &[step]);
+    }
     let members = client
         .overview()
         .await
@@ -235,6 +277,7 @@ mod tests {
             join: Vec::new(),
             address: None,
             rack: None,
+            flags: Unasked::default(),
             node: node.into(),
             voters: voters
                 .iter()
@@ -246,7 +289,7 @@ mod tests {
 
     #[test]
     fn a_layout_that_cannot_work_is_a_usage_error() {
-        let valid = found(layout(&["a=h:1", "b=h:2", "c=h:3"], "b", &["l"]));
+        let valid = found(&layout(&["a=h:1", "b=h:2", "c=h:3"], "b", &["l"]));
         assert_eq!(valid.unwrap_err().exit(), Exit::Refused);
         let eight: Vec<String> = (1..=8).map(|n| format!("n{n}=h:{n}")).collect();
         let eight: Vec<&str> = eight.iter().map(String::as_str).collect();
@@ -257,7 +300,7 @@ mod tests {
             (layout(&["a=h:1"], "b", &["l"]), "not among the voters"),
             (layout(&eight, "n1", &["l"]), "8 voter"),
         ] {
-            let failure = found(wrong).expect_err(cause);
+            let failure = found(&wrong).expect_err(cause);
             assert_eq!(failure.exit(), Exit::Usage);
             assert!(failure.to_string().contains(cause), "{failure}");
         }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ringwood_net::client::CatalogError;
 use ringwood_net::client::lease::{LeaseError, LeaseInfo, LeaseRefusal, Owner};
+use ringwood_net::client::{CatalogError, Client};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
 use ringwood_ops::cli::output::{self, Output, Reader, Wide};
@@ -41,16 +41,13 @@ enum Subcommand {
         /// How long the lease lasts after each renewal, from 100ms to 24h
         #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
         ttl: Duration,
+        #[command(flatten)]
+        flags: Unasked,
     },
     /// Restart the TTL of a lease; exits with 5 if it was lost
     Renew(Held),
     /// Give up a lease
-    Release {
-        #[command(flatten)]
-        held: Held,
-        #[command(flatten)]
-        flags: Unasked,
-    },
+    Release(Held),
     /// List the leases and elections that have a holder
     List,
     /// Print the holder of a lease or election whenever it changes
@@ -70,9 +67,27 @@ struct Held {
     /// Its token
     #[arg(long)]
     token: Option<u64>,
+    #[command(flatten)]
+    flags: Unasked,
 }
 
 impl Held {
+    async fn find(&self, client: &Client) -> Result<LeaseInfo, Failure> {
+        let is_meant = |it: &LeaseInfo| {
+            it.name == self.name
+                && self.token.is_none_or(|token| token == it.token)
+                && (self.holder.as_ref()).is_none_or(|holder| *holder == it.holder)
+        };
+        let leases = client.leases().await.map_err(failure)?;
+        leases.into_iter().find(is_meant).ok_or_else(|| {
+            let cause = format!(
+                "{} is not held by that holder or with that token",
+                self.name
+            );
+            Failure::new(Exit::Refused, cause).fix("see 'ringwood lease list'")
+        })
+    }
+
     fn owner(&self) -> Owner {
         match (self.holder.clone(), self.token) {
             (Some(holder), Some(token)) => Owner::HolderAndToken(holder, token),
@@ -86,37 +101,52 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let client = connect::open(global).await?;
     let (done, result) = match args.subcommand {
-        Subcommand::Acquire { name, holder, ttl } => (
+        Subcommand::Acquire {
+            name,
+            holder,
+            flags,
+            ..
+        } if flags.dry_run => {
+            let leases = client.leases().await.map_err(failure)?;
+            return match leases.iter().find(|it| it.name == name) {
+                None => print_steps(
+                    global,
+                    &[format!("give {name} to {holder}, with a new token")],
+                ),
+                Some(it) if it.holder == holder => print_steps(
+                    global,
+                    &[format!("leave {name} with {holder}, and restart its TTL")],
+                ),
+                Some(it) => Err(Failure::new(
+                    Exit::Refused,
+                    format!("lease {name} is held by {}", it.holder),
+                )
+                .fix("wait until it is released or expires")),
+            };
+        }
+        Subcommand::Acquire {
+            name, holder, ttl, ..
+        } => (
             "acquired",
             client.acquire_unmanaged_lease(&name, &holder, ttl).await,
         ),
+        Subcommand::Renew(it) if it.flags.dry_run => {
+            let it = it.find(&client).await?;
+            return print_steps(
+                global,
+                &[format!("restart the TTL of {} for {}", it.name, it.holder)],
+            );
+        }
         Subcommand::Renew(it) => ("renewed", client.renew_lease(&it.name, it.owner()).await),
-        Subcommand::Release { held, flags } if flags.dry_run => {
-            let leases = client.leases().await.map_err(failure)?;
-            let is_meant = |it: &&LeaseInfo| {
-                it.name == held.name
-                    && held.token.is_none_or(|token| token == it.token)
-                    && held
-                        .holder
-                        .as_ref()
-                        .is_none_or(|holder| *holder == it.holder)
-            };
-            let it = leases.iter().find(is_meant).ok_or_else(|| {
-                let cause = format!(
-                    "{} is not held by that holder or with that token",
-                    held.name
-                );
-                Failure::new(Exit::Refused, cause).fix("see 'ringwood lease list'")
-            })?;
+        Subcommand::Release(it) if it.flags.dry_run => {
+            let it = it.find(&client).await?;
             let step = format!(
                 "take {} from {}, with {} waiting for it",
                 it.name, it.holder, it.waiting
             );
             return print_steps(global, &[step]);
         }
-        Subcommand::Release { held: it, .. } => {
-            ("released", client.release_lease(&it.name, it.owner()).await)
-        }
+        Subcommand::Release(it) => ("released", client.release_lease(&it.name, it.owner()).await),
         Subcommand::List => return list(&client.leases().await.map_err(failure)?, global),
         Subcommand::Observe { name } => {
             let mut observer = client.observe(&name);

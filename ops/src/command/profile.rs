@@ -10,7 +10,7 @@ use ringwood_ops::cli::profile::{self, Profile};
 use serde_json::json;
 
 use super::admin::print;
-use super::unasked::{Unasked, print_steps};
+use super::unasked::{Unasked, print_steps, writing};
 
 /// Save a cluster's endpoints, name and TLS files under a name
 #[derive(Debug, clap::Args)]
@@ -37,6 +37,8 @@ enum Subcommand {
         /// Replace an existing profile
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        flags: Unasked,
     },
     /// Use a profile in all later commands, unless --profile or RINGWOOD_PROFILE names another
     Use {
@@ -46,6 +48,8 @@ enum Subcommand {
         /// Use no profile
         #[arg(long, conflicts_with = "name")]
         none: bool,
+        #[command(flatten)]
+        flags: Unasked,
     },
     /// List the profiles; '*' marks the one in use
     List,
@@ -61,9 +65,9 @@ enum Subcommand {
 
 pub(crate) fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     match args.subcommand {
-        Subcommand::Save { name, force } => save(&name, force, global),
+        Subcommand::Save { name, force, flags } => save(&name, force, flags, global),
         Subcommand::List => list(global),
-        Subcommand::Use { name, .. } => choose(name.as_deref()),
+        Subcommand::Use { name, flags, .. } => choose(name.as_deref(), flags, global),
         Subcommand::Delete { name, flags } => {
             let path = profile::path(&name);
             if flags.dry_run && path.exists() {
@@ -73,23 +77,25 @@ pub(crate) fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 .map_err(|error| refused(&path, &error).fix("see 'ringwood profile list'"))?;
             output::message(format!("deleted {}", path.display()));
             match profile::chosen() == Some(name) {
-                true => choose(None),
+                true => choose(None, flags, global),
                 false => Ok(Exit::Ok),
             }
         }
     }
 }
 
-fn choose(name: Option<&str>) -> Result<Exit, Failure> {
+fn choose(name: Option<&str>, flags: Unasked, global: &Global) -> Result<Exit, Failure> {
     if let Some(Err(error)) = name.map(Profile::read) {
         output::message(error.to_string().trim_end());
         return Ok(Exit::Usage);
     }
+    let shown = name.map_or("no profile".into(), |it| format!("profile {it}"));
+    if flags.dry_run {
+        return print_steps(global, &[format!("use {shown}")]);
+    }
     let path = profile::choice_path();
     write(&path, name.unwrap_or_default()).map_err(|error| refused(&path, &error))?;
-    output::message(name.map_or("using no profile".into(), |it| {
-        format!("using profile {it}")
-    }));
+    output::message(format!("using {shown}"));
     if profile::selected().as_deref() != name {
         output::message(format!(
             "warning: {} overrides this; unset it",
@@ -103,7 +109,7 @@ fn refused(path: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::Refused, format!("{}: {error}", path.display()))
 }
 
-fn save(name: &str, replaces: bool, global: &Global) -> Result<Exit, Failure> {
+fn save(name: &str, replaces: bool, flags: Unasked, global: &Global) -> Result<Exit, Failure> {
     global.tls.load()?;
     let mut table = toml::Table::new();
     if global.profile.has_default_endpoints {
@@ -136,6 +142,9 @@ fn save(name: &str, replaces: bool, global: &Global) -> Result<Exit, Failure> {
     if path.exists() && !replaces {
         return Err(refused(&path, &io::Error::other("the profile exists"))
             .fix("edit the file, or add --force to replace it"));
+    }
+    if flags.dry_run {
+        return print_steps(global, &[writing(&path)]);
     }
     write(&path, &text).map_err(|error| {
         refused(&path, &error)

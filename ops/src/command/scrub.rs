@@ -11,6 +11,7 @@ use ringwood_ops::remote::survey::{Node, Scrub, Survey};
 use serde::Serialize;
 
 use super::status::scrub_cell;
+use super::unasked::{Unasked, print_steps};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -30,6 +31,8 @@ pub(crate) struct Args {
     /// Wait until all reachable nodes have finished
     #[arg(long)]
     wait: bool,
+    #[command(flatten)]
+    flags: Unasked,
 }
 
 /// The document of `scrub -o json`. Fields are only ever added.
@@ -50,6 +53,12 @@ struct NodeScrub<'a> {
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let client = connect::open(global).await?;
+    if args.flags.dry_run {
+        let nodes = connect::survey(&client).await.nodes;
+        let steps = (nodes.iter().filter(|it| it.reachable))
+            .map(|it| format!("read all data of {}, and repair its damage", it.name));
+        return print_steps(global, &Vec::from_iter(steps));
+    }
     let at_start = connect::scrub(&client).await?;
     let mut survey = connect::survey(&client).await;
     while args.wait && !is_done(&at_start, &survey) {

@@ -1,12 +1,14 @@
 //! `--dry-run` and `--yes` for the commands that act at once. Scripts rely on that, so they never ask.
 
+use std::path::Path;
+
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
 use serde_json::json;
 
 use super::admin::print;
 
-#[derive(Clone, Copy, Debug, clap::Args)]
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct Unasked {
     /// Show what would change, and stop
     #[arg(long)]
@@ -25,4 +27,10 @@ pub(crate) fn print_steps(global: &Global, steps: &[String]) -> Result<Exit, Fai
         &document,
         &(text + "dry run: nothing was changed\n"),
     )
+}
+
+/// The step that writes a file.
+pub(crate) fn writing(path: &Path) -> String {
+    let verb = if path.exists() { "replace" } else { "create" };
+    format!("{verb} {}", path.display())
 }

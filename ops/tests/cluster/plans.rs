@@ -35,7 +35,20 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
     assert_says(&fleet, "log delete a --dry-run", "delete up to 100 records");
 
     fleet.run("lease acquire l --holder me --ttl 1h");
+    fleet.run("backup create copy");
+    fleet.run("topic create t -p 2");
+    let join = fleet.join_args("new", "n2", &unused_address());
     for args in [
+        &join,
+        "init new --cluster d --node n --voters n=127.0.0.1:1",
+        "backup restore copy new --cluster d --node n --voters n=127.0.0.1:1",
+        "backup create new",
+        "cert init --dir new",
+        "append a --count 1",
+        "topic produce t",
+        "scrub",
+        "lease acquire other --holder you",
+        "lease renew l --holder me",
         "log trim a --before 50",
         "log fence a 5",
         "log accept-loss a",
@@ -51,9 +64,17 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
     }
     assert_says(&fleet, "lease list", "me");
     assert!(!fleet.run("user list").contains("bob"));
-    assert_eq!(fleet.json("log describe a")["first_offset"], "0");
+    let log = fleet.json("log describe a");
+    assert_eq!([&log["first_offset"], &log["end_offset"]], ["0", "100"]);
+    assert!(!fleet.dir("new").exists() && !fleet.run("lease list").contains("you"));
+    assert_eq!(fleet.members("name"), ["n1"]);
+    fleet.fails(5, "lease acquire l --holder you --dry-run", "held by me");
+    fleet.fails(
+        5,
+        "init n1 --cluster d --node n --voters n=127.0.0.1:1 --dry-run",
+        "not empty",
+    );
 
-    fleet.run("topic create t -p 2");
     fleet.feed("topic produce t -p 0", "1\n2\n3\n");
     fleet.feed("topic produce t -p 1", "4\n");
     assert_says(

@@ -12,8 +12,8 @@ use ringwood_net::Node;
 use ringwood_net::client::Client;
 use ringwood_net::ring::{IoBackend, Ring, RingOptions, SpinMode};
 use ringwood_testing::{
-    HANG_TIMEOUT, Nodes, Served, command, current, eventually, feed, pid_of, skip, stderr, tempdir,
-    unused_address,
+    HANG_TIMEOUT, Nodes, Served, command, current, eventually, feed, pid_of, skip,
+    skip_journal_fill, stderr, tempdir, unused_address,
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
@@ -194,6 +194,22 @@ fn a_polled_node_shows_its_parts_pins_both_threads_and_sleeps_when_idle() {
     let mut serve = command(current(), &format!("serve --poll --cpus {first}"));
     let refused = stderr(&feed(serve.arg(&nodes.dirs[0]), b""));
     assert!(refused.contains("needs 2 different CPUs"), "{refused}");
+
+    let mut serve = command(
+        "taskset",
+        &format!("-c {first},{second} {} serve --poll", current()),
+    );
+    skip_journal_fill(&nodes.dirs[0]);
+    let mut node = Served(
+        serve
+            .arg(&nodes.dirs[0])
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap(),
+    );
+    let mut lines = BufReader::new(node.0.stderr.take().unwrap()).lines();
+    assert!(lines.any(|it| it.unwrap().contains("slow without spare cores")));
+    drop(node);
 
     let served = nodes.serve_all(current(), &format!("--poll --cpus {second},{first}"));
     // Large enough for a zero-copy reply.

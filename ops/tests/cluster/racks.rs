@@ -87,6 +87,11 @@ fn a_stopped_node_is_rebuilt_on_request_and_its_lost_log_holds_up_nothing() {
     fleet.running.remove("n3").unwrap().end();
     fleet.fails(5, "member rebuild n3 --yes", "no other node can take");
     fleet.change("member add n4");
+    fleet.fails(
+        5,
+        "member remove n3 --dry-run",
+        "no live majority for scratch-",
+    );
     let plan = fleet.change("member rebuild n3");
     assert!(
         plan.contains("will stay on n3, for lack of a live majority"),

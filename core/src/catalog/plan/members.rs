@@ -213,6 +213,7 @@ impl Planner<'_> {
         } else if moves.targets.is_empty() {
             return Err(self.lost_logs(&lost));
         } else {
+            self.plan.incomplete = Some(self.lost_logs(&lost));
             let logs = self.log_names(lost);
             self.plan.summary += &format!(", except for {logs}");
             self.plan.warnings.push(format!(

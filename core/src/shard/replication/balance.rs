@@ -1,9 +1,8 @@
 //! Spreads the leaders of a shard's logs over the nodes.
 //!
 //! Logs with the same voters are balanced among themselves, since only those nodes know all their
-//! leaders. Each node decides alone.
-//! It gives a log away only if that
-//! improves the balance, so the moves end. It moves a few logs at a time, and only to a peer whose
+//! leaders. Each node decides alone. It gives a log away only if that spreads the log's topic, or evens
+//! out the totals and spreads no topic less, so the moves end. It moves a few logs at a time, and only to a peer whose
 //! link has been stable for a hold-off period that doubles with each recent failure.
 //!
 //! A log with an assignment does not count. It goes to the first of its assigned nodes that is stable.
@@ -74,6 +73,7 @@ pub(super) struct LogView<'a> {
     pub(super) voters: &'a [NodeId],
     pub(super) assigned: &'a [NodeId],
     pub(super) group: GroupId,
+    pub(super) topic: Option<&'a str>,
     pub(super) term: Term,
     pub(super) leader: Option<NodeId>,
     pub(super) is_transferring: bool,
@@ -261,7 +261,25 @@ impl Balancer {
         moves.retain(|(at, to)| can_take(*at, *to));
         for (voters, set) in sets {
             let counts = leader_counts(set.iter().map(|at| &logs[*at]));
-            for (rank, to, count) in self.targets(voters, &counts, &state.1) {
+            let mut topics: BTreeMap<&str, BTreeMap<NodeId, usize>> = BTreeMap::new();
+            for log in set.iter().map(|at| &logs[*at]) {
+                if let Some((topic, leader)) = log.topic.zip(log.leader) {
+                    *topics.entry(topic).or_default().entry(leader).or_default() += 1;
+                }
+            }
+            let lead = |counts: &BTreeMap<NodeId, usize>, to| {
+                let count = |node| counts.get(&node).copied().unwrap_or(0);
+                count(self.me).saturating_sub(count(to))
+            };
+            // The least lead over the target that this node must have in a log's topic.
+            let totals = self.targets(voters, &counts, &state.1).into_iter();
+            let mut targets = Vec::from_iter(totals.map(|(rank, to, count)| (rank, to, count, 1)));
+            for to in voters.iter().filter(|it| state.1.contains(it)) {
+                let uneven_count = topics.values().filter(|it| lead(it, *to) >= 2).count();
+                let count = uneven_count.div_ceil(ROUND_FRACTION);
+                targets.extend((count > 0).then_some((0, *to, count, 2)));
+            }
+            for (rank, to, count, lead_min) in targets {
                 is_settled = false;
                 let mut movable: Vec<_> = set
                     .iter()
@@ -269,10 +287,21 @@ impl Balancer {
                     .rev()
                     .filter(|(_, at)| is_movable(**at, to))
                     .collect();
-                // Adjacent logs, such as the partitions of a topic, should end up on different nodes.
+                // Adjacent logs should end up on different nodes.
                 movable.sort_by_key(|(number, _)| number % voters.len() != rank);
-                moves.extend(movable.iter().take(count).map(|(_, at)| (**at, to)));
-                if !movable.is_empty() {
+                let spreads = |at: &usize| {
+                    let Some(counts) = logs[*at].topic.and_then(|it| topics.get_mut(it)) else {
+                        return lead_min == 1;
+                    };
+                    let spreads = lead(counts, to) >= lead_min;
+                    *counts.entry(self.me).or_default() -= usize::from(spreads);
+                    *counts.entry(to).or_default() += usize::from(spreads);
+                    spreads
+                };
+                let chosen = movable.into_iter().map(|(_, at)| *at).filter(spreads);
+                let move_count = moves.len();
+                moves.extend(chosen.take(count).map(|at| (at, to)));
+                if moves.len() > move_count {
                     break;
                 }
             }

@@ -40,6 +40,7 @@ impl Replication<'_> {
         }
         let logs = self.replicas.groups.iter().map(|group| LogView {
             group: group.id(),
+            topic: crate::topology::topic_of(&group.log().name),
             voters: group.raft().voters(),
             assigned: &group.log().assigned,
             term: group.raft().term(),

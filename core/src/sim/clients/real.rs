@@ -13,10 +13,9 @@ use crate::client::{
     AskError, Client, Config, Effect, Effects, FetchRequest, Fetched, Identity, Input, LinkFault,
     Outcome, RecordsBuilder,
 };
-use crate::frame::Kind;
 use crate::frame::assembler::{Assembler, TagPolicy};
 use crate::frame::code::ReadMode;
-use crate::frame::header::{ClusterTag, FrameHeader};
+use crate::frame::header::ClusterTag;
 use crate::frame::message::Message;
 use crate::frame::v2::Received;
 use crate::id::{ConnectionId, Epoch, GroupId, Nanos, Offset, ProducerId};
@@ -372,18 +371,14 @@ impl RealClient {
 
     /// If `frame` is an append, tells the history which records it has under which sequence number.
     fn record_attempt(&self, frame: &Bytes, context: &mut Context<'_>) {
-        if !FrameHeader::read(frame).is_ok_and(|header| header.kind == Kind::Append) {
-            return;
-        }
         let mut assembler = Assembler::new(TagPolicy::Exact(ClusterTag::of(CLUSTER)));
         assembler.push(frame.clone());
-        let frame = assembler
-            .next()
-            .ok()
-            .flatten()
-            .expect("the client sends valid frames");
+        // An extended append is read as an `Append` too.
+        let Ok(Some(Received::V1(frame))) = assembler.next_any() else {
+            return;
+        };
         let Ok(Message::Append(append)) = frame.message() else {
-            panic!("the client sends a malformed append");
+            return;
         };
         let (payload, count) = (
             frame.payload().contiguous(),

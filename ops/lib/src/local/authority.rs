@@ -89,8 +89,8 @@ impl Authority<'_> {
         self.0.join(CA_FILE).exists()
     }
 
-    /// Creates the CA, and a gossip key unless there is one.
-    pub fn create(&self, lifetime: Duration) -> Result<(), Failure> {
+    /// Fails if the directory has a CA.
+    pub fn check_is_new(&self) -> Result<(), Failure> {
         if let Some(path) = [CA_FILE, CA_KEY_FILE]
             .map(|it| self.0.join(it))
             .iter()
@@ -99,6 +99,17 @@ impl Authority<'_> {
             return Err(file_failure(path, "a CA exists already")
                 .fix("use it with 'ringwood cert issue', or give another --dir"));
         }
+        Ok(())
+    }
+
+    /// Fails unless the directory has a CA that can sign.
+    pub fn check_issuer(&self) -> Result<(), Failure> {
+        self.issuer().map(drop)
+    }
+
+    /// Creates the CA, and a gossip key unless there is one.
+    pub fn create(&self, lifetime: Duration) -> Result<(), Failure> {
+        self.check_is_new()?;
         let created = DirBuilder::new().recursive(true).mode(0o700).create(self.0);
         created.map_err(|error| file_failure(self.0, error).fix("use a writable --dir"))?;
         // Distinct names keep two CAs apart while both are trusted.

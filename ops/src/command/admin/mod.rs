@@ -285,8 +285,13 @@ impl Flags {
         completion: impl Future<Output = Result<(), Failure>>,
     ) -> Result<Exit, Failure> {
         Box::pin(consequences::add(client, &change, &mut plan)).await;
+        // A script must not take a member for removed while it still has a log.
+        let end = |exit| match plan.incomplete.clone() {
+            Some(refusal) => Err(catalog_failure(CatalogError::Refused(refusal))),
+            None => Ok(exit),
+        };
         if !self.confirm(&plan, ask, global).await? {
-            return Ok(Exit::Ok);
+            return end(Exit::Ok);
         }
         let accepted = match self.prompts(ask) {
             true => client.apply_planned(&change, &plan).await,
@@ -299,7 +304,11 @@ impl Flags {
             if !self.wait {
                 let text =
                     format!("started operation {id}; follow it with 'ringwood op watch {id}'\n");
-                return print(global, &change_json(&plan, "running", operation), &text);
+                return end(print(
+                    global,
+                    &change_json(&plan, "running", operation),
+                    &text,
+                )?);
             }
             output::message(format!(
                 "started operation {id}; it continues if this command ends"
@@ -318,7 +327,11 @@ impl Flags {
         if change.is_about_access() {
             document["unconfirmed_nodes"] = json!(accepted.unconfirmed);
         }
-        print(global, &document, &format!("done: {}\n", plan.summary))
+        end(print(
+            global,
+            &document,
+            &format!("done: {}\n", plan.summary),
+        )?)
     }
 }
 

@@ -4,6 +4,8 @@ use std::io::IsTerminal;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use ringwood_net::Client;
+use ringwood_ops::backup::create::Options;
 use ringwood_ops::backup::inventory::{Inventory, Sizes};
 use ringwood_ops::backup::manifest::{self, show_time};
 use ringwood_ops::backup::prune::{self, Keep};
@@ -12,11 +14,12 @@ use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
 use ringwood_ops::cli::output::{self, Output, Wide};
 use ringwood_ops::cli::units::parse_age;
+use ringwood_ops::remote::connect::catalog_failure;
 use serde_json::json;
 
 use super::{show, timeout, warn};
 use crate::command::admin::print;
-use crate::command::unasked::Unasked;
+use crate::command::unasked::{Unasked, print_steps};
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("limit").required(true).multiple(true))]
@@ -110,4 +113,27 @@ pub(super) async fn prune(args: PruneArgs, global: &Global) -> Result<Exit, Fail
         "warnings": it.warnings,
     });
     print(global, &document, &text)
+}
+
+/// The dry run of `backup create`. It does not open the location, which that would create.
+pub(super) async fn plan_backup(
+    client: &Client,
+    location: &str,
+    options: &Options,
+    global: &Global,
+) -> Result<Exit, Failure> {
+    let mut logs = client
+        .overview_with_sizes()
+        .await
+        .map_err(catalog_failure)?
+        .logs;
+    logs.retain(|it| !options.excluded.has(&it.name));
+    let sizes = logs
+        .iter()
+        .map(|it| it.size.unwrap_or(0) + it.archived.map_or(0, |it| it.bytes));
+    let (count, size) = (logs.len(), show(sizes.sum()));
+    print_steps(
+        global,
+        &[format!("copy {count} logs to {location}: up to {size}")],
+    )
 }

@@ -8,6 +8,7 @@ use ringwood_ops::remote::connect;
 use ringwood_ops::transfer::produce::{Options, produce};
 
 use crate::command::admin::{overview, topics};
+use crate::command::unasked::{Unasked, print_steps};
 
 /// Append each line of stdin to a topic
 ///
@@ -30,9 +31,11 @@ Examples:
 pub(super) struct Args {
     #[command(flatten)]
     options: Options,
+    #[command(flatten)]
+    flags: Unasked,
 }
 
-pub(super) async fn run(Args { options }: Args, global: &Global) -> Result<Exit, Failure> {
+pub(super) async fn run(Args { options, flags }: Args, global: &Global) -> Result<Exit, Failure> {
     if options.key_delimiter.is_some() && options.input == Format::Json {
         let cause = "--key-delimiter cannot be used with --input json";
         return Err(Failure::new(Exit::Usage, cause).fix("give each record a \"key\""));
@@ -48,5 +51,14 @@ pub(super) async fn run(Args { options }: Args, global: &Global) -> Result<Exit,
         opened = opened => opened?,
         _ = stop.requested() => return Ok(Exit::Interrupted),
     };
+    if flags.dry_run {
+        return print_steps(
+            global,
+            &[format!(
+                "append each line of the input to {}",
+                options.topic
+            )],
+        );
+    }
     produce(&client, &options, rules, global, &mut stop).await
 }

@@ -33,6 +33,7 @@ impl Model {
             voters: &[NodeId(1), NodeId(2), NodeId(3)],
             assigned: &[],
             group: log.group,
+            topic: None,
             term: Term(1),
             leader: Some(NodeId(1)),
             is_balanced: true,
@@ -186,4 +187,49 @@ fn quotas_are_even_when_every_log_has_other_voters() {
         totals.iter().all(|total| (17..=20).contains(total)),
         "{totals:?}"
     );
+}
+
+/// Every node runs a balancer, and all decide at once.
+#[test]
+fn each_topics_leaders_spread_and_then_stay() {
+    const TOPICS: [&str; 4] = ["a", "b", "c", "d"];
+    for seed in 0..50 {
+        let mut random = crate::log::test_rng::Rng::new(seed);
+        let mut model = Model::new(1 + random.below(60) as u32, 0, 1);
+        for log in &mut model.logs {
+            // Most of a topic's leaders start on one node.
+            let number = random.below(5);
+            log.topic = TOPICS.get(number as usize).copied();
+            log.leader = Some(NodeId(1 + (number + random.below(9) / 8) % 3));
+        }
+        let nodes = [1, 2, 3].map(NodeId);
+        let mut balancers = nodes.map(|me| Balancer::new(Nanos(0), me, ShardId(0)));
+        for round in 0..120 {
+            let (now, logs) = (Nanos(round * ROUND_INTERVAL.0), model.logs.clone());
+            for balancer in &mut balancers {
+                let me = balancer.me;
+                let peers = nodes.into_iter().filter(|it| *it != me);
+                balancer.begin_round(now, &model.topology, peers.map(|it| (it, Some(Nanos(0)))));
+                let epoch = logs.iter().map(|log| log.term.0).sum();
+                for (at, to) in balancer.plan(now, epoch, logs.iter().copied(), |_, _| true) {
+                    assert!(round < 100, "seed {seed}: the moves do not end");
+                    model.logs[at].leader = Some(to);
+                    model.logs[at].term.0 += 1;
+                }
+            }
+        }
+        for topic in TOPICS.map(Some).into_iter().chain([None]) {
+            let logs = model
+                .logs
+                .iter()
+                .filter(|it| topic.is_none() || it.topic == topic);
+            let counts = leader_counts(logs);
+            let mut counts = nodes.map(|it| counts.get(&it).copied().unwrap_or(0));
+            counts.sort_unstable();
+            assert!(
+                counts[2] <= counts[0] + 1,
+                "seed {seed}, {topic:?}: {counts:?}"
+            );
+        }
+    }
 }
