@@ -9,10 +9,7 @@ use ringwood_net::clock;
 
 use crate::control::Control;
 use crate::offer::Target;
-use crate::workload::{self, Measured, Plan};
-
-/// A shorter record has no room for the tag and the time, and is not timed.
-pub(crate) const STAMP_SIZE: usize = 16;
+use crate::workload::{self, Measured, Plan, STAMP_SIZE};
 
 /// Marks this process's records. Another writer's clock would not be comparable.
 static TAG: LazyLock<[u8; 8]> = LazyLock::new(|| clock::random_u64().to_le_bytes());

@@ -40,7 +40,6 @@ use crate::in_flight::{InFlight, Offered};
 use crate::offer::Target;
 use crate::payload::Payload;
 use crate::schedule::{Arrivals, Schedule, Window, after};
-use crate::stamp::STAMP_SIZE;
 use crate::tally::Tally;
 use crate::wait::{Spinner, Timer};
 
@@ -62,6 +61,9 @@ pub const DRAIN: Duration = Duration::from_secs(35);
 
 /// How long a run that was stopped waits for its last outcomes.
 const STOP_DRAIN: Duration = Duration::from_secs(2);
+
+/// A record's first bytes, which `stamp` may overwrite. A shorter record is not timed.
+pub(crate) const STAMP_SIZE: usize = 16;
 
 /// Number of start offsets in the random buffer from which records are sliced.
 const SOURCE_SIZE: usize = 64 << 10;

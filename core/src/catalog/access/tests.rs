@@ -394,7 +394,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("sizes"), "node"),
         (json!("obstacles"), "node"),
         (json!("elections"), "node"),
-        (json!("timings"), "node"),
+        (json!("timings"), KNOWN),
         (json!("snapshot"), ADMINS),
         (json!("latest_level"), "node"),
         (json!({"probe_archive": ["/a", 1]}), "node"),
