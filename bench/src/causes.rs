@@ -186,7 +186,9 @@ fn slowest_means(timings: &BTreeMap<NodeId, Timings>, share: f64) -> Option<Mean
             for (part, sum) in Part::ALL.into_iter().zip(sums) {
                 let node = match part {
                     Part::Queued => None,
-                    Part::Backpressure | Part::LeaderTurn | Part::LeaderDisk => Some(leader),
+                    Part::Election | Part::Backpressure | Part::LeaderTurn | Part::LeaderDisk => {
+                        Some(leader)
+                    }
                     _ => Some(node),
                 };
                 *means.entry((part, node)).or_default() += weight * *sum as f64 / (count * share);

@@ -399,6 +399,9 @@ pub struct ReplicaSummary {
     pub is_leader: bool,
     /// It is neither unsure nor diverged, so it can count toward a quorum.
     pub is_healthy: bool,
+    /// Its shard has waited for a journal write for over a second. Release 0.1.3 omits it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stalls: bool,
     /// Given while it knows no leader. Release 0.1.3 omits it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub end: Option<ReplicaEnd>,

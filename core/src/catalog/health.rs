@@ -50,6 +50,9 @@ impl Health {
                     self.transacting.insert(replica.group);
                 }
             }
+            if replica.stalls {
+                self.suspect.insert(node);
+            }
             if !replica.is_healthy {
                 self.unfit.insert((replica.group, node));
             }

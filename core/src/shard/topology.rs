@@ -44,6 +44,7 @@ impl Shard {
     #[doc(hidden)]
     #[must_use]
     pub fn replica_summaries(&self) -> Vec<ReplicaSummary> {
+        let stalls = self.replication.has_stalled_disk(self.cx.now);
         let groups = self.replicas.groups.iter();
         groups
             .map(|group| ReplicaSummary {
@@ -55,6 +56,7 @@ impl Shard {
                 commit: group.raft().commit(),
                 is_leader: group.raft().is_leader(),
                 is_healthy: !group.is_stopped() && !group.raft().doubt().is_any(),
+                stalls,
                 end: group.raft().leader().is_none().then(|| ReplicaEnd {
                     term: group.tail().last_term(),
                     index: group.tail().last_index(),

@@ -281,11 +281,9 @@ impl Control {
         }
         // A node's own answer counts for more than gossip.
         suspect.retain(|node| !answers.contains_key(node));
-        Health {
-            suspect: suspect.into_iter().collect(),
-            disks,
-            ..health_of(&answers)
-        }
+        let mut health = health_of(&answers);
+        health.suspect.extend(suspect);
+        Health { disks, ..health }
     }
 
     /// For a plan that has asked few nodes or none: suspects those that fail to answer at once, so
@@ -298,6 +296,9 @@ impl Control {
                     Ok((_, replicas)) => {
                         let unfit = replicas.iter().filter(|it| !it.is_healthy);
                         health.unfit.extend(unfit.map(|it| (it.group, node)));
+                        health
+                            .suspect
+                            .extend(replicas.iter().any(|it| it.stalls).then_some(node));
                     }
                     Err(_) => health.suspect.extend([node]),
                 }
@@ -305,7 +306,7 @@ impl Control {
         let _ = timeout(PROBE_TIMEOUT, asking).await;
     }
 
-    /// A replica counts once it has reached what was committed when the check began.
+    /// A replica counts once it has reached what was committed when the check began, unless its disk stalls.
     pub(super) async fn check_stop(&self, names: &[String]) -> Result<(), CallError> {
         // Without a catalog quorum, no replica is added or removed.
         let _ = self.catch_up().await;
@@ -327,9 +328,10 @@ impl Control {
                 .flatten()
                 .flat_map(|(_, replicas)| replicas)
             {
-                replica.is_healthy &= commits
-                    .get(&replica.group)
-                    .is_none_or(|commit| replica.commit >= *commit);
+                replica.is_healthy &= !replica.stalls
+                    && commits
+                        .get(&replica.group)
+                        .is_none_or(|commit| replica.commit >= *commit);
             }
             let mut health = health_of(&answers);
             // A node that lags in the catalog has not even created some of its replicas.

@@ -3,7 +3,7 @@
 mod waits;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -141,6 +141,16 @@ impl Fleet {
 
     pub fn dir(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
+    }
+
+    /// Moves a node that has never run to another directory.
+    pub fn move_to(&self, name: &str, new: &Path) {
+        let dir = self.dir(name);
+        for file in dir.read_dir().unwrap().flatten() {
+            std::fs::copy(file.path(), new.join(file.file_name())).unwrap();
+        }
+        std::fs::remove_dir_all(&dir).unwrap();
+        std::os::unix::fs::symlink(new, dir).unwrap();
     }
 
     pub fn endpoints(&self) -> Vec<String> {

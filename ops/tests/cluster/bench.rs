@@ -75,6 +75,7 @@ fn bench_uses_log_0_only_while_it_cannot_be_an_applications() {
     assert!(!uses_log_0("") && !uses_log_0("--logs 2") && uses_log_0("--log log-0"));
     fleet.change("log delete log-0");
     fleet.run("topic create log");
+    fleet.fails(5, "check perf --slo p50=1s", "may be an application's");
     assert!(!uses_log_0(""));
 }
 

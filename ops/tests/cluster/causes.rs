@@ -79,12 +79,7 @@ fn a_stalling_disk_is_named() {
     };
     let mut fleet = Fleet::init(2, "--logs a --shards 1");
     for (name, number) in NAMES.into_iter().zip(1..) {
-        let (dir, mounted) = (fleet.dir(name), home.path().join(format!("node-{number}")));
-        for file in dir.read_dir().unwrap().flatten() {
-            std::fs::copy(file.path(), mounted.join(file.file_name())).unwrap();
-        }
-        std::fs::remove_dir_all(&dir).unwrap();
-        std::os::unix::fs::symlink(mounted, dir).unwrap();
+        fleet.move_to(name, &home.path().join(format!("node-{number}")));
     }
     let [leader, follower] = start(&mut fleet, |_| String::new());
     for (part, node) in [("follower_disk", follower), ("leader_disk", leader)] {

@@ -91,6 +91,8 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
     assert_eq!(firsts(), ["2", "0"]);
     fleet.run("topic trim t --all --yes");
     assert_eq!(firsts(), ["3", "1"]);
+    fleet.feed("append t-1", "new\n");
+    fleet.fails(5, "topic trim t --before-time 1h --yes", "has no timestamp");
 }
 
 #[test]

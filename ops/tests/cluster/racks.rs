@@ -1,7 +1,8 @@
 //! Racks, and a cluster that heals itself.
 
+use ringwood_testing::file_system::file_systems;
 use ringwood_testing::http::{get, scrape};
-use ringwood_testing::{Fleet, eventually, setting, unused_address};
+use ringwood_testing::{Fleet, eventually, setting, tempdir, unused_address};
 use serde_json::json;
 
 /// `NODES` sets the number of nodes. Of four, the lost rack has one, which is rebuilt elsewhere. Of more,
@@ -101,4 +102,24 @@ fn a_stopped_node_is_rebuilt_on_request_and_its_lost_log_holds_up_nothing() {
     fleet.fails(5, "member remove n3 --yes", "ringwood log delete");
     fleet.kill("n1");
     assert_eq!(fleet.run("read a"), "kept\n");
+}
+
+#[test]
+fn a_node_with_a_hung_disk_does_not_count_toward_a_majority() {
+    let home = tempdir();
+    let Some(disks) = file_systems(home.path(), 1) else {
+        return;
+    };
+    let mut fleet = Fleet::init(3, "--logs a --shards 1").with_long_timeout();
+    fleet.move_to("n3", &home.path().join("node-1"));
+    ["n1", "n2", "n3"]
+        .iter()
+        .for_each(|name| fleet.serve(name, ""));
+    fleet.await_health();
+    let _frozen = disks[0].freeze();
+    fleet.feed("append a", "record\n");
+    fleet.await_alarm("disk stalls");
+    fleet.fails(5, "node safe-to-stop n1", "no live majority");
+    let plan = fleet.run("log create b --dry-run");
+    assert!(plan.contains("failures tolerated: 0 before"), "{plan}");
 }

@@ -14,6 +14,8 @@ pub enum Part {
     /// In the client, behind a full window or between retries, and no slow stage explains that.
     #[default]
     Queued,
+    /// In the client, until it had found this new leader.
+    Election,
     /// The leader delayed or refused the append, to slow its producer.
     Backpressure,
     /// The leader's thread worked, or did not run.
@@ -32,8 +34,9 @@ pub enum Part {
 
 impl Part {
     /// In the order of their indexes.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Queued,
+        Self::Election,
         Self::Backpressure,
         Self::LeaderTurn,
         Self::LeaderDisk,
@@ -48,6 +51,7 @@ impl Part {
     pub fn word(self) -> &'static str {
         [
             "queued",
+            "election",
             "backpressure",
             "leader_turn",
             "leader_disk",

@@ -181,6 +181,7 @@ impl Replicas<'_> {
                         .elections
                         .on_won(self.cx.now, group.id(), term, loss);
                 }
+                self.cx.stages.elected_at = self.cx.now;
                 if let Some(before) = loss {
                     self.emit(slot, RaftEvent::TookOver(before));
                 }

@@ -80,6 +80,10 @@ impl ReplicationState {
         self.pulls.deadline()
     }
 
+    pub(super) fn has_stalled_disk(&self, now: Nanos) -> bool {
+        self.stall.alarm(now).is_some()
+    }
+
     /// The timings of journal writes.
     pub(super) fn writes(&mut self) -> &mut Writes {
         &mut self.stall.writes

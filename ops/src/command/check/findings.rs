@@ -192,15 +192,16 @@ fn advice(part: &str) -> &'static str {
     match part {
         "client_late" => "give the client an idle CPU",
         "client_and_wire" => "run clients closer to the leader, on idle CPUs",
+        "election" => {
+            "find out why leaders change; 'ringwood status' and the nodes' logs name the cause"
+        }
         "queued" => "lower the rate, or spread the load over more logs",
         "backpressure" => "lower the rate; 'ringwood status' names the cause of the backpressure",
         "peer_and_wire" | "quorum" => {
             "check the links between the nodes, and that their processes get CPU time"
         }
         "leader_disk" | "follower_disk" => "use dedicated disks with power-loss protection",
-        "unexplained" => {
-            "look for pauses of the client and for leader changes; 'ringwood bench' shows both"
-        }
+        "unexplained" => "look for pauses of the client; 'ringwood bench' shows them as hiccups",
         _ => "give each node dedicated cores, and check its host with 'ringwood doctor'",
     }
 }

@@ -17,7 +17,7 @@ use ringwood_bench::schedule::Arrivals;
 use ringwood_bench::target::ClusterTarget;
 use ringwood_bench::workload::{Measured, Mode, Plan};
 use ringwood_core::frame::code::Stage;
-use ringwood_core::id::Nanos;
+use ringwood_core::id::{GroupId, Nanos};
 use ringwood_net::client::{Client, FetchError, NodeReport, ReadMode};
 use ringwood_net::ring::SpinMode;
 use ringwood_ops::cli::exit::{Exit, Failure};
@@ -33,7 +33,7 @@ use crate::command::bench;
 use crate::command::bench::parse::parse_objective;
 use findings::Disk;
 
-/// The default log for test records, used only if it is empty.
+/// The default log for test records, used only if it is empty and the first that `init` made.
 const LOG: &str = "log-0";
 
 const RECORD_SIZE: usize = 256;
@@ -175,9 +175,9 @@ async fn check(
         findings::replication(&survey, breakdown.as_ref()),
         findings::bottleneck("bottleneck", all.as_ref()),
     ];
-    findings.extend(findings::end_to_end(run.as_ref(), args.slo));
     let slowest = causes.as_ref().map(|it| &it.slowest);
     findings.extend(slowest.map(|it| findings::bottleneck("slowest", Some(it))));
+    findings.extend(findings::end_to_end(run.as_ref(), args.slo));
     Ok(Report {
         schema: "ringwood.check.perf/v1",
         state: finding::worst(&findings),
@@ -207,6 +207,10 @@ impl TestLog {
         let span = show_duration(duration(args));
         let load = format!("{} records/s of {RECORD_SIZE} B for {span}", args.rate);
         let (why, is_led) = match Self::find(client, name).await {
+            // Any other is the first partition of a topic that an application has created.
+            Ok(_) if args.log.is_none() && client.log_id(LOG) != Some(GroupId(1)) => {
+                (format!("{name} may be an application's"), true)
+            }
             Ok(test_log) if test_log.is_empty => {
                 output::message(format!("appending to {name}: {load}, trimmed afterwards"));
                 return Ok(Some(test_log));

@@ -72,7 +72,23 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 .map(|it| it.min(extent.end)),
             None => args.before,
         };
-        match before.unwrap_or(extent.end) {
+        let cut = before.unwrap_or(extent.end);
+        if args.before_time.is_some() && cut > extent.start {
+            let last = async { client.log(log).read(cut - 1..cut).await?.next().await };
+            if last
+                .await
+                .map_err(fault)?
+                .is_some_and(|it| it.timestamp.is_none())
+            {
+                let cause = format!(
+                    "offset {} of {log} has no timestamp, so its age is unknown",
+                    cut - 1
+                );
+                return Err(Failure::new(Exit::Refused, cause)
+                    .fix("use --before OFFSET, or set retention.ms"));
+            }
+        }
+        match cut {
             before if before <= extent.end => Ok((index, extent, before.max(extent.start))),
             _ => Err(fault(FetchError::BeyondEnd {
                 end_offset: extent.end,

@@ -95,6 +95,8 @@ pub(crate) struct Stages {
     answered_count: u64,
     writes: VecDeque<Write>,
     delay: Delay,
+    /// When this node last became the leader of a log.
+    pub(crate) elected_at: Nanos,
     /// The times that followers last reported.
     followers: BTreeMap<NodeId, FollowerTimes>,
     /// This follower's moving average.
@@ -130,6 +132,7 @@ impl Stages {
             answered_count: 0,
             writes: VecDeque::new(),
             delay: Delay::default(),
+            elected_at: Nanos(0),
             followers: BTreeMap::new(),
             usual: FollowerTimes::default(),
             leaders: Vec::new(),
@@ -268,6 +271,9 @@ impl Stages {
         parts[Part::Backpressure as usize] = now.since(commit.at).0;
         let own = Nanos(parts.iter().sum());
         let oldest = u64::from(arrival.waited.oldest_us) * 1_000;
+        if oldest > 0 && arrival.at.since(Nanos(oldest)) < self.elected_at {
+            self.note_delay(Part::Election, self.me, Nanos(oldest), arrival.at);
+        }
         let range = oldest.saturating_sub(u64::from(arrival.waited.newest_us) * 1_000);
         let group_count = match range > own.0 / 4 {
             true => count.min(GROUP_COUNT_MAX),

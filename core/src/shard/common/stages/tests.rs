@@ -122,3 +122,17 @@ fn a_follower_reports_a_slow_write_at_once_and_then_its_usual_time() {
     ];
     assert_eq!(reports, [Some(1), Some(1), None, Some(50), Some(1), None]);
 }
+
+#[test]
+fn a_wait_that_began_before_an_election_is_charged_to_it() {
+    let mut stages = Stages::new(ms(0), LEADER);
+    stages.elected_at = ms(900);
+    append(&mut stages, [1_000, 1_001], 500, LEADER);
+    // These records were submitted after the election, behind the others.
+    append(&mut stages, [1_001, 1_002], 100, LEADER);
+    let expected = [
+        (Part::Election, LEADER, 3_000),
+        (Part::LeaderDisk, LEADER, 20),
+    ];
+    assert_eq!(totals(&stages), expected);
+}
