@@ -47,6 +47,7 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
         "append a --count 1",
         "topic produce t",
         "scrub",
+        "check perf --log a",
         "lease acquire other --holder you",
         "lease renew l --holder me",
         "log trim a --before 50",

@@ -96,6 +96,14 @@ impl Member {
 
     /// Assigns `assignment` to the members in `joined`, and returns the member's own.
     pub fn sync(&mut self, joined: &JoinGroupResponse, assignment: &'static str) -> Bytes {
+        self.try_sync(joined, assignment).unwrap()
+    }
+
+    pub fn try_sync(
+        &mut self,
+        joined: &JoinGroupResponse,
+        assignment: &'static str,
+    ) -> Result<Bytes, Code> {
         let assignments = joined.members.iter().map(|it| {
             SyncGroupRequestAssignment::default()
                 .with_member_id(it.member_id.clone())
@@ -108,8 +116,7 @@ impl Member {
             .with_group_instance_id(self.instance.clone())
             .with_assignments(assignments.collect());
         let response = self.raw.call(5, &request);
-        result(response.error_code).unwrap();
-        response.assignment
+        result(response.error_code).map(|()| response.assignment)
     }
 
     pub fn join_and_sync(&mut self, assignment: &'static str) -> Bytes {

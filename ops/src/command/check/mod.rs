@@ -31,6 +31,7 @@ use serde::Serialize;
 
 use crate::command::bench;
 use crate::command::bench::parse::parse_objective;
+use crate::command::unasked::{Unasked, print_steps};
 use findings::Disk;
 
 /// The default log for test records, used only if it is empty and the first that `init` made.
@@ -92,6 +93,9 @@ struct Perf {
     #[arg(long, value_name = "N", default_value = "1000")]
     #[arg(value_parser = count_in::<u64>(1..=100_000))]
     rate: u64,
+
+    #[command(flatten)]
+    flags: Unasked,
 }
 
 /// The document of `check perf -o json`. Fields are only ever added.
@@ -111,6 +115,11 @@ struct Report {
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let Subcommand::Perf(args) = args.subcommand;
+    if args.flags.dry_run {
+        let test_log = TestLog::choose(&connect::open(global).await?, &args).await?;
+        let step = test_log.map(|it| format!("append test records to {}", it.log));
+        return print_steps(global, step.as_slice());
+    }
     let mut stop = Stop::listen()?;
     let mut test_log = None;
     let report = tokio::select! {

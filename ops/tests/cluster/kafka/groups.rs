@@ -11,7 +11,7 @@ use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::{DescribeGroupsRequest, OffsetFetchRequest};
 use ringwood_testing::kafka::member::{Member, coordinates, listed, result};
 use ringwood_testing::kafka::{Raw, text};
-use ringwood_testing::{Fleet, Nodes, current, eventually, tempdir, unused_address};
+use ringwood_testing::{Fleet, Nodes, current, eventually, tempdir, unused_address, wait_for};
 
 use super::Brokers;
 
@@ -76,14 +76,25 @@ fn a_large_group_continues_when_its_coordinator_is_drained_or_removed() {
     let restarted = new.join().unwrap();
     assert!(restarted.generation_id == 1 && restarted.skip_assignment);
 
-    let mut assert_whole = |brokers: &Brokers, name: &str| {
-        (old.raw, new.raw) = (brokers.connect(name), brokers.connect(name));
-        assert_eq!(old.heartbeat(), Err(Code::FencedInstanceId));
-        assert_eq!(new.sync(&restarted, "ignored"), "kept");
+    // Returns the coordinator. The role can move again at any time.
+    let mut assert_whole = |brokers: &Brokers, is_wanted: &dyn Fn(&str) -> bool| {
+        wait_for("one coordinator answers both members", || {
+            let name = await_coordinator(brokers, is_wanted);
+            (old.raw, new.raw) = (brokers.connect(&name), brokers.connect(&name));
+            let answers = (old.heartbeat(), new.try_sync(&restarted, "ignored"));
+            let errors = [answers.0.err(), answers.1.as_ref().err().copied()];
+            if [Code::NotCoordinator, Code::CoordinatorLoadInProgress]
+                .iter()
+                .any(|it| errors.contains(&Some(*it)))
+            {
+                return None;
+            }
+            assert_eq!(answers, (Err(Code::FencedInstanceId), Ok("kept".into())));
+            Some(name)
+        })
     };
     brokers.fleet.change(&format!("member remove {first}"));
-    let second = await_coordinator(&brokers, |name| name != first);
-    assert_whole(&brokers, &second);
+    let second = assert_whole(&brokers, &|name| name != first);
     brokers.fleet.kill(&first);
 
     // A drained node coordinates only while no other node has a listener.
@@ -95,16 +106,12 @@ fn a_large_group_continues_when_its_coordinator_is_drained_or_removed() {
         .cloned()
         .collect();
     brokers.fleet.change(&format!("node drain {second}"));
-    assert_whole(
-        &brokers,
-        &await_coordinator(&brokers, |name| name != second),
-    );
+    assert_whole(&brokers, &|name| name != second);
     for name in &others {
         brokers.fleet.running.remove(name).unwrap().end();
         brokers.fleet.serve(name, "");
     }
-    await_coordinator(&brokers, |name| name == second);
-    assert_whole(&brokers, &second);
+    assert_whole(&brokers, &|name| name == second);
 }
 
 #[test]
