@@ -114,15 +114,24 @@ impl Planner<'_> {
         let planned = Placer::new(self.catalog, self.health, &[], &[]);
         let needs_dead = |group| planned.voters(group).iter().any(|it| dead.contains(it));
         // An operation that copies to a dead node, or moves a lost log, cannot end. Operators cancel their own.
-        let is_lost = |it: &GroupId| {
-            self.health
-                .tolerance(*it, self.catalog.origin_of(*it))
-                .is_none()
+        // Only dead nodes count here. A node that is slow to answer must not make a rebuild start over.
+        let dead_count = |it: &GroupId| {
+            let origin = self.catalog.origin_of(*it).iter();
+            origin.filter(|it| dead.contains(it)).count()
         };
+        let is_lost = |it: &GroupId| 2 * dead_count(it) >= self.catalog.origin_of(*it).len();
         let is_stuck = self.catalog.copies().keys().any(|it| dead.contains(it))
             || running.active.keys().any(is_lost);
-        if running.automatic.is_some() && is_stuck {
-            return Some(running.id);
+        match &running.automatic {
+            Some(_) if is_stuck => return Some(running.id),
+            // It rebuilds these nodes already. The next rebuild takes the logs that it has left out.
+            Some(known)
+                if dead.iter().all(|it| known.contains(it))
+                    && running.active.keys().any(|it| dead_count(it) > 0) =>
+            {
+                return None;
+            }
+            _ => {}
         }
         let mut idle = self.catalog.clone();
         idle.cancel(UnixSeconds(0), running.id).ok()?;
