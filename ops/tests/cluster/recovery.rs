@@ -8,6 +8,11 @@ fn one_survivor_restarts_the_cluster_and_the_old_majority_is_shut_out() {
     fleet.run("log create b");
     fleet.feed("append b", "one\ntwo\n");
     fleet.await_health();
+    // An acknowledgement needs only two nodes, and n1 is killed next.
+    eventually("all nodes have stored both records", || {
+        let durable = fleet.column("log describe b", "replicas", "durable");
+        durable.iter().all(|it| it.is_string() && *it == durable[0])
+    });
     fleet.fails(5, "recover n1 --confirm c", "in use");
     fleet.kill("n1");
     fleet.feed("append b", "lost\n");

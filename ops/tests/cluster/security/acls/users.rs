@@ -225,7 +225,8 @@ fn a_restarted_node_admits_nobody_from_its_old_catalog() {
                 }),
                 scope.spawn(move || {
                     if user == "old" {
-                        fleet.fails(8, &read, "no grants");
+                        // The node refuses the connection or the read, depending on when it catches up.
+                        fleet.fails(8, &read, "not authorised");
                         return false;
                     }
                     let mut code = None;
