@@ -206,12 +206,12 @@ fn learned_addresses_survive_a_restart_of_all_nodes() {
     nodes.await_health(current());
     let moved = [unused_address(), unused_address()];
     let serve = |at: usize| nodes.serve(current(), at, &format!("--listen {}", moved[at]));
-    for at in 0..2 {
+    for (at, address) in moved.iter().enumerate() {
         drop(served.remove(0));
         served.push(serve(at));
         for dir in &nodes.dirs {
             eventually("each node stores the address", || {
-                fs::read_to_string(dir.join("addresses")).is_ok_and(|it| it.contains(&moved[at]))
+                fs::read_to_string(dir.join("addresses")).is_ok_and(|it| it.contains(address))
             });
         }
     }

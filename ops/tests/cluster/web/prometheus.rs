@@ -121,8 +121,9 @@ fn prometheus_scrapes_the_nodes_and_every_dashboard_query_has_data() {
     }
     let rules = std::fs::read_to_string(source("monitoring/alerts.yml")).unwrap();
     let args = rules.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
-    // Only nodes with TLS have the certificate metrics.
-    for name in args.filter(|it| it.starts_with("ringwood_") && !it.contains("_certificate_")) {
+    // Only nodes with TLS have the certificate metrics, and only a log at risk has its series.
+    let is_rare = |it: &str| it.contains("_certificate_") || it == "ringwood_log_rack_risk";
+    for name in args.filter(|it| it.starts_with("ringwood_") && !is_rare(it)) {
         eventually(name, || query(name).is_object());
     }
 
