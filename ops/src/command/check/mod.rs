@@ -17,7 +17,7 @@ use ringwood_bench::schedule::Arrivals;
 use ringwood_bench::target::ClusterTarget;
 use ringwood_bench::workload::{Measured, Mode, Plan};
 use ringwood_core::frame::code::Stage;
-use ringwood_core::id::Nanos;
+use ringwood_core::id::{GroupId, Nanos};
 use ringwood_net::client::{Client, FetchError, NodeReport, ReadMode};
 use ringwood_net::ring::SpinMode;
 use ringwood_ops::cli::exit::{Exit, Failure};
@@ -31,9 +31,10 @@ use serde::Serialize;
 
 use crate::command::bench;
 use crate::command::bench::parse::parse_objective;
+use crate::command::unasked::{Unasked, print_steps};
 use findings::Disk;
 
-/// The default log for test records, used only if it is empty.
+/// The default log for test records, used only if it is empty and the first that `init` made.
 const LOG: &str = "log-0";
 
 const RECORD_SIZE: usize = 256;
@@ -92,6 +93,9 @@ struct Perf {
     #[arg(long, value_name = "N", default_value = "1000")]
     #[arg(value_parser = count_in::<u64>(1..=100_000))]
     rate: u64,
+
+    #[command(flatten)]
+    flags: Unasked,
 }
 
 /// The document of `check perf -o json`. Fields are only ever added.
@@ -111,6 +115,11 @@ struct Report {
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let Subcommand::Perf(args) = args.subcommand;
+    if args.flags.dry_run {
+        let test_log = TestLog::choose(&connect::open(global).await?, &args).await?;
+        let step = test_log.map(|it| format!("append test records to {}", it.log));
+        return print_steps(global, step.as_slice());
+    }
     let mut stop = Stop::listen()?;
     let mut test_log = None;
     let report = tokio::select! {
@@ -175,9 +184,9 @@ async fn check(
         findings::replication(&survey, breakdown.as_ref()),
         findings::bottleneck("bottleneck", all.as_ref()),
     ];
-    findings.extend(findings::end_to_end(run.as_ref(), args.slo));
     let slowest = causes.as_ref().map(|it| &it.slowest);
     findings.extend(slowest.map(|it| findings::bottleneck("slowest", Some(it))));
+    findings.extend(findings::end_to_end(run.as_ref(), args.slo));
     Ok(Report {
         schema: "ringwood.check.perf/v1",
         state: finding::worst(&findings),
@@ -207,6 +216,10 @@ impl TestLog {
         let span = show_duration(duration(args));
         let load = format!("{} records/s of {RECORD_SIZE} B for {span}", args.rate);
         let (why, is_led) = match Self::find(client, name).await {
+            // Any other is the first partition of a topic that an application has created.
+            Ok(_) if args.log.is_none() && client.log_id(LOG) != Some(GroupId(1)) => {
+                (format!("{name} may be an application's"), true)
+            }
             Ok(test_log) if test_log.is_empty => {
                 output::message(format!("appending to {name}: {load}, trimmed afterwards"));
                 return Ok(Some(test_log));
