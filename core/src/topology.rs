@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::tiering::{Archive, Claim, Tiering};
+pub use self::tiering::{Archive, ArchiveUse, Claim, Tiering};
 use crate::id::{GroupId, Index, NodeId, ShardId, Term};
 use crate::placement::Placement;
 

@@ -203,6 +203,7 @@ tests:
   - interval: 4m
     input_series:
       - { series: 'ringwood_last_backup_time_seconds{job="never"}', values: 0+0x410 }
+      - { series: 'ringwood_last_backup_time_seconds{job="required",backups="required"}', values: 0+0x410 }
       - { series: 'ringwood_last_backup_time_seconds{job="recent"}', values: 9000+0x410 }
       - { series: 'ringwood_last_backup_time_seconds{job="ringwood"}', values: 60+0x410 }
     alert_rule_test:
@@ -211,7 +212,11 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: ringwood }
             exp_annotations:
-              summary: "The last backup is over 26 hours old."
+              summary: "No backup has succeeded in the last 26 hours."
+              description: "Check the job that runs 'ringwood backup create'."
+          - exp_labels: { severity: warning, job: required }
+            exp_annotations:
+              summary: "No backup has succeeded in the last 26 hours."
               description: "Check the job that runs 'ringwood backup create'."
   - interval: 1m
     input_series:

@@ -118,11 +118,11 @@ groups:
           summary: "The {{ $labels.kind }} certificate of {{ $labels.instance }} expires soon."
           description: "'ringwood status' shows when. Replace its files; the node reloads them."
       - alert: RingwoodBackupOverdue
-        expr: time() - max by (job) (ringwood_last_backup_time_seconds > 0) > 26 * 3600
+        expr: time() - max by (job) (ringwood_last_backup_time_seconds > 0 or ringwood_last_backup_time_seconds{backups="required"}) > 26 * 3600
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The last backup is over 26 hours old."
+          summary: "No backup has succeeded in the last 26 hours."
           description: "Check the job that runs 'ringwood backup create'."
       - alert: RingwoodRestoreUnfinished
         expr: max by (job) (ringwood_cluster_restoring_logs) > 0

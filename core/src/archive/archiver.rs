@@ -1,10 +1,9 @@
-//! What the leader of a tiered log does in the store: it uploads objects, finds those that have expired,
-//! and deletes them. The shard commits each result, and frees the disks.
+//! What the leader of a tiered log does in the store: it uploads objects, and finds those that have expired.
+//! The shard commits each result, and frees the disks.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Archived, Builder, Chain, Error, Head, Link, Name, Objects, Writer};
+use super::{Archived, Builder, Chain, Error, Head, Link, Objects, Writer};
 use crate::clocks::Dates;
 use crate::id::GroupId;
 use crate::topology::{Log, Retention};
@@ -12,20 +11,15 @@ use crate::topology::{Log, Retention};
 /// Records wait this many seconds for an object to fill, or this part of the log's age limit.
 const WAIT_MAX: u64 = 3600;
 const WAIT_PART: u64 = 8;
-/// After a failure or an election, an upload may still arrive. The seconds between listings then grow
-/// from the first number to the second.
-const SWEEP_PAUSE_MIN: u64 = 2;
-const SWEEP_PAUSE_MAX: u64 = 3600;
-/// A log is listed at most this many objects per second.
-const LISTED_RATE_MAX: u64 = 100;
 
 /// The committed state of a log, as its leader has it.
 #[derive(Clone, Debug)]
 pub struct Tier {
     pub group: GroupId,
     pub log: Arc<Log>,
-    /// See [`era_of`](crate::topology::era_of).
-    pub era: u64,
+    /// The id of the archive that has its objects, and the [`Link::origin`] of new ones.
+    pub archive: u64,
+    pub origin: u64,
     pub archived: Option<Archived>,
     /// The time of this state; `None` while the replicas' clocks are unknown.
     pub dates: Option<Dates>,
@@ -43,6 +37,7 @@ pub enum Offer {
     Object(Head),
     /// Under these limits, the objects before this offset and position have expired.
     Expired {
+        origin: u64,
         limits: Retention,
         start: u64,
         position: u64,
@@ -60,11 +55,13 @@ pub trait Host: Objects {
     /// Adds committed blocks until the object is full or reaches `end`. Returns false if a trim came first.
     async fn fill(&self, builder: &mut Builder, end: u64) -> Result<bool, Self::Cause>;
 
+    /// Succeeds only if the cluster's folder has the object afterwards.
     async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), Self::Cause>;
 
     async fn list(&self) -> Result<Vec<String>, Self::Cause>;
 
-    async fn delete(&self, name: &str) -> Result<(), Self::Cause>;
+    /// Fails while another copy of the cluster disputes the claim.
+    async fn delete(&self, names: &[String]) -> Result<(), Self::Cause>;
 
     /// Fails unless the store's newest claim is this cluster's.
     async fn check_claim(&self) -> Result<(), Self::Cause>;
@@ -84,16 +81,11 @@ pub struct Archiver {
     oldest: Option<(Link, Retention)>,
     /// The newest object's number when one with a date in the future was found, and the time then.
     seen: Option<(u64, u64)>,
-    /// The log's position at the last sweep.
-    swept_position: u64,
-    /// An object was listed whose number may still be committed.
-    undecided: Option<u64>,
-    sweep_not_before: u64,
-    sweep_due: u64,
-    sweep_pause: u64,
+    /// It may have left an object in the store that the log will not commit.
+    pub(super) has_stray: bool,
 }
 
-type Outcome<H> = Result<(), Error<<H as Objects>::Cause>>;
+pub(super) type Outcome<H> = Result<(), Error<<H as Objects>::Cause>>;
 
 impl Tier {
     fn limits(&self) -> Retention {
@@ -101,7 +93,13 @@ impl Tier {
         limits.unwrap_or_default()
     }
 
-    fn last(&self) -> Option<Link> {
+    /// The first offset that can be read.
+    #[must_use]
+    pub fn start(&self) -> u64 {
+        self.archived.map_or(self.pending.start, |it| it.start)
+    }
+
+    pub(super) fn last(&self) -> Option<Link> {
         self.archived.map(|it| it.head.last)
     }
 
@@ -143,7 +141,7 @@ impl Archiver {
 
     /// Whether a step has work. Call it about once a second.
     pub fn is_due(&mut self, tier: &Tier, now: u64) -> bool {
-        self.wants_upload(tier, now) || self.wants_expiry(tier) || self.wants_sweep(tier, now)
+        self.wants_upload(tier, now) || self.wants_expiry(tier)
     }
 
     /// Does the work that is due. One kind that fails does not stop the others.
@@ -151,15 +149,10 @@ impl Archiver {
         let (now, mut result) = (host.now(), Ok(()));
         if self.wants_upload(tier, now) {
             result = self.upload(host, tier).await;
-            if result.is_err() {
-                (self.sweep_pause, self.sweep_due) = (0, host.now() + SWEEP_PAUSE_MIN);
-            }
+            self.has_stray |= result.is_err();
         }
         if let Some(archived) = tier.archived.filter(|_| self.wants_expiry(tier)) {
             result = result.and(self.expire(host, tier, archived).await);
-        }
-        if self.wants_sweep(tier, now) {
-            result = result.and(self.sweep(host, tier).await);
         }
         result
     }
@@ -170,7 +163,7 @@ impl Archiver {
         if let Some(head) = self.uploaded.take_if(is_decided)
             && Some(head.last) != tier.last()
         {
-            self.sweep_due = now;
+            self.has_stray = true;
         }
         if tier.pending.is_empty() || !tier.log.tiering.is_on() {
             self.waiting_since = None;
@@ -194,10 +187,8 @@ impl Archiver {
             if !host.fill(&mut builder, tier.pending.end).await? {
                 return Ok(());
             }
-            let (bytes, head) = writer.finish(builder, tier.era, host.random(), time);
+            let (bytes, head) = writer.finish(builder, tier.origin, host.random(), time);
             host.put(&head.last.name(), bytes).await?;
-            // A directory may have been unmounted meanwhile.
-            host.check_claim().await?;
             (self.uploaded, self.waiting_since) = (Some(head), None);
         }
         self.uploaded
@@ -209,7 +200,8 @@ impl Archiver {
     fn wants_expiry(&self, tier: &Tier) -> bool {
         tier.archived.filter(|it| it.size() > 0).is_some_and(|it| {
             self.oldest.is_none_or(|(oldest, limits)| {
-                (oldest.position, limits) != (it.position, tier.limits())
+                oldest.position > it.position
+                    || limits != tier.limits()
                     || tier.has_expired(&it, &oldest)
                     || tier.is_future(&oldest)
             })
@@ -227,6 +219,7 @@ impl Archiver {
             None => (it.head.last.end, it.head.last.next_position()),
         };
         host.offer(Offer::Expired {
+            origin: tier.origin,
             limits,
             start,
             position,
@@ -259,63 +252,5 @@ impl Archiver {
             self.seen = None;
         }
         oldest
-    }
-
-    fn wants_sweep(&self, tier: &Tier, now: u64) -> bool {
-        let has_garbage = tier.archived.is_some_and(|it| {
-            it.position > self.swept_position
-                || self
-                    .undecided
-                    .is_some_and(|number| number <= it.head.last.number)
-        });
-        now >= self.sweep_not_before && (has_garbage || now >= self.sweep_due)
-    }
-
-    /// Deletes the objects that are not needed, and reports one that is missing.
-    async fn sweep<H: Host>(&mut self, host: &H, tier: &Tier) -> Outcome<H> {
-        let names = host.list().await?;
-        let start = tier.archived.map_or(tier.pending.start, |it| it.start);
-        let links = match tier.archived {
-            Some(it) => Chain::new(host, it.head, start).all().await?,
-            None => Vec::new(),
-        };
-        let mut missing = BTreeMap::from_iter(links.iter().map(|it| (it.number, it)));
-        let (mut unlinked, mut dead) = (Vec::new(), Vec::new());
-        for (text, name) in names.iter().filter_map(|it| Some((it, Name::parse(it)?))) {
-            match missing
-                .get(&name.number)
-                .is_some_and(|it| it.name() == *text)
-            {
-                true => drop(missing.remove(&name.number)),
-                false => unlinked.push((text, name)),
-            }
-        }
-        self.undecided = None;
-        for (text, name) in unlinked {
-            let is_decided = tier.last().is_some_and(|it| name.number <= it.number);
-            // Objects of an earlier era may be the last copy of records that a recovery has lost.
-            if name.end <= start && name.origin <= tier.era
-                || is_decided && name.origin == tier.era && !missing.contains_key(&name.number)
-            {
-                dead.push(text);
-            } else if !is_decided && self.uploaded.is_none_or(|it| it.last.name() != *text) {
-                self.undecided = self.undecided.max(Some(name.number));
-            }
-        }
-        if !dead.is_empty() || !missing.is_empty() {
-            host.check_claim().await?;
-        }
-        for name in dead {
-            host.delete(name).await?;
-        }
-        self.sweep_not_before = host.now() + names.len() as u64 / LISTED_RATE_MAX;
-        self.swept_position = tier.archived.map_or(0, |it| it.position);
-        if host.now() >= self.sweep_due {
-            self.sweep_pause = (4 * self.sweep_pause).clamp(SWEEP_PAUSE_MIN, SWEEP_PAUSE_MAX);
-            self.sweep_due = host.now() + self.sweep_pause;
-        }
-        missing
-            .pop_first()
-            .map_or(Ok(()), |(_, link)| Err(Error::Damaged(*link)))
     }
 }

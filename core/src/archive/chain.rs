@@ -1,11 +1,18 @@
 //! Follows the links from a head. Any record is at most three footers away.
 
+use std::cell::Cell;
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::object::Footer;
-use super::{Error, Head, Link, Objects, Piece, Writer};
+use super::{Error, Head, Link, Name, Objects, Piece, Writer};
 use crate::frame::sum::crc32c;
+use crate::limits::LARGE_BODY_SIZE_MAX;
 use crate::log::block::BlockHeader;
+
+/// No object reaches this size.
+const STORED_SIZE_MAX: u64 = 2 * LARGE_BODY_SIZE_MAX as u64;
 
 /// The objects that hold a log's records from `start` on. Earlier ones are never read.
 #[derive(Debug)]
@@ -13,6 +20,8 @@ pub struct Chain<'a, O> {
     objects: &'a O,
     head: Head,
     start: u64,
+    /// It has bridged damage with a listing, so not all its links are the committed ones.
+    pub(super) has_salvaged: Cell<bool>,
 }
 
 /// The first block of a read.
@@ -36,12 +45,32 @@ impl Want {
     }
 }
 
+/// The newest of the listed objects that is wanted and intact. It downloads them whole. An object that no
+/// log has committed will do, because it too holds only committed records.
+pub async fn newest_intact<E>(
+    names: &[String],
+    is_wanted: impl Fn(&Name) -> bool,
+    read: impl AsyncFn(String, Range<u64>) -> Result<Bytes, E>,
+) -> Result<Option<Link>, E> {
+    let names = names.iter().filter(|it| !it.contains('#'));
+    let names = names.filter_map(|it| Some((Name::parse(it).filter(&is_wanted)?, it)));
+    let mut names = Vec::from_iter(names);
+    names.sort_unstable_by_key(|(it, _)| (it.origin, it.number, it.end));
+    while let Some((name, text)) = names.pop() {
+        if let Some(link) = Link::of(name, &read(text.clone(), 0..STORED_SIZE_MAX).await?) {
+            return Ok(Some(link));
+        }
+    }
+    Ok(None)
+}
+
 impl<'a, O: Objects> Chain<'a, O> {
     pub fn new(objects: &'a O, head: Head, start: u64) -> Self {
         Self {
             objects,
             head,
             start,
+            has_salvaged: Cell::new(false),
         }
     }
 
@@ -51,6 +80,9 @@ impl<'a, O: Objects> Chain<'a, O> {
     }
 
     async fn footer(&self, link: &Link) -> Outcome<Footer, O> {
+        if link.footer_size == 0 {
+            return Err(Error::Damaged(*link));
+        }
         let bytes = self
             .objects
             .read(link, link.size.into()..link.stored_size())
@@ -59,7 +91,7 @@ impl<'a, O: Objects> Chain<'a, O> {
     }
 
     /// The links of the first of these two adjacent objects that is intact, and then both.
-    async fn links(&self, pair: &[Link]) -> Outcome<Vec<Link>, O> {
+    async fn stored_links(&self, pair: &[Link]) -> Outcome<Vec<Link>, O> {
         let mut links = match (self.footer(&pair[0]).await, pair.get(1)) {
             (Err(Error::Damaged(_)), Some(next)) => self.footer(next).await?.links,
             (footer, _) => footer?.links,
@@ -72,9 +104,40 @@ impl<'a, O: Objects> Chain<'a, O> {
         }
     }
 
+    /// The same, also if both are damaged. One link without a footer then stands for the damaged objects
+    /// before them. Unknown times and positions are the latest possible, so that nothing expires early.
+    async fn links(&self, pair: &[Link]) -> Outcome<Vec<Link>, O> {
+        let next = match self.stored_links(pair).await {
+            Err(Error::Damaged(_)) => pair[0],
+            links => return links,
+        };
+        let intact = self.objects.salvage(&next).await?;
+        let intact = intact.filter(|it| it.end > self.start).map(|it| Link {
+            time: next.time,
+            position: next.position.saturating_sub(it.size.into()),
+            ..it
+        });
+        let gap = Link {
+            number: next.number.saturating_sub(1),
+            id: 0,
+            first: intact.map_or(self.start, |it| it.end),
+            end: next.first,
+            size: 0,
+            footer_size: 0,
+            ..next
+        };
+        self.has_salvaged.set(true);
+        let found = intact
+            .into_iter()
+            .chain((gap.first < gap.end).then_some(gap));
+        Ok(found.chain(pair.iter().take(2).copied()).collect())
+    }
+
     /// Whether no object is left out directly before the one at this position.
     fn has_predecessor(&self, links: &[Link], at: usize) -> bool {
-        links[at].first <= self.start || at > 0 && links[at - 1].number + 1 == links[at].number
+        let (it, before) = (&links[at], links[..at].last());
+        it.first <= self.start
+            || before.is_some_and(|before| before.number + 1 == it.number || before.end == it.first)
     }
 
     /// The first object that matches. All later ones must match too.
@@ -99,11 +162,14 @@ impl<'a, O: Objects> Chain<'a, O> {
         Ok(links)
     }
 
-    /// Continues after the head.
+    /// Continues after the head. If both its objects are damaged, the next footer links only them.
     pub(super) async fn writer(&self) -> Outcome<Writer, O> {
         let mut links = self.newest();
         if !links.is_empty() && !self.has_predecessor(&links, 0) {
-            links = self.links(&links).await?;
+            links = match self.stored_links(&links).await {
+                Err(Error::Damaged(_)) => links,
+                stored => stored?,
+            };
         }
         let last = Some(self.head.last);
         Ok(Writer { last, links })

@@ -1,12 +1,15 @@
 //! Restores a log into a running cluster. Its leader appends a backup's records at their own offsets.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{GroupId, Offset};
 use crate::log::Base;
-use crate::log::block::BlockKind;
+use crate::log::block::batch::TRANSACTIONAL;
 use crate::log::block::message::Message;
+use crate::log::block::{Block, BlockKind};
 use crate::log::offline::image::{append_of, unchained_block};
 use crate::log::transactions::{OpenTransaction, Step, Ticket, Transactions};
 
@@ -41,6 +44,48 @@ pub enum ImportError {
     /// Earlier records or fragments are missing, and must be sent again.
     Gap,
     Malformed,
+}
+
+/// Finds the transactions that a log's blocks leave without a marker. Objects do not hold the beginnings of
+/// transactions, but each of their records is in a Kafka batch that says so.
+#[derive(Debug, Default)]
+pub struct Undecided {
+    open: BTreeMap<u64, OpenTransaction>,
+    /// The fragments since the last block with records.
+    body: Vec<u8>,
+}
+
+impl Undecided {
+    pub fn push(&mut self, block: &Block<'_>) {
+        if let Some(fragment) = block.fragment() {
+            return self.body.extend_from_slice(fragment);
+        }
+        for append in block.appends() {
+            let batch = match append.stub() {
+                Some(_) => {
+                    let body = Bytes::copy_from_slice(append.inline_body().unwrap_or(&self.body));
+                    append.batch_in(&body).map(|it| it.attributes())
+                }
+                None => append.batch().map(|it| it.attributes()),
+            };
+            let producer = append.header.producer.0;
+            if let Some(marker) = append.marker() {
+                self.open.remove(&marker.transaction.producer);
+            } else if batch.is_some_and(|it| it & TRANSACTIONAL != 0) {
+                self.open.entry(producer).or_insert(OpenTransaction {
+                    producer,
+                    epoch: append.header.epoch.0,
+                    first_offset: append.first_offset.0,
+                });
+            }
+        }
+        self.body.clear();
+    }
+
+    #[must_use]
+    pub fn finish(self) -> Vec<OpenTransaction> {
+        self.open.into_values().collect()
+    }
 }
 
 /// The blocks that follow a backup's `end`: a kept log's new manifest, or the markers of the `open`

@@ -9,6 +9,7 @@
 //!    leader may act on what it knows.
 //! 5. A failure of the store never makes a read answer `trimmed`, which would reset Kafka consumers.
 //! 6. Of several copies of a cluster, only the one with the newest [claim](crate::topology::Claim) changes the store.
+//! 7. All objects of a log have one [generation](crate::topology::Archive::generation), and so are in one folder.
 //!
 //! The procedures are futures that wait only for [`Objects`] and [`Host`], so tests run them step by step.
 
@@ -16,6 +17,7 @@ mod archiver;
 mod chain;
 mod import;
 mod object;
+mod sweeper;
 #[cfg(test)]
 mod tests;
 
@@ -25,9 +27,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::archiver::{Archiver, Host, Offer, Tier};
-pub use self::chain::{Chain, Want};
-pub use self::import::{Import, ImportError, Imported, closing_blocks};
+pub use self::chain::{Chain, Want, newest_intact};
+pub use self::import::{Import, ImportError, Imported, Undecided, closing_blocks};
 pub use self::object::{Builder, Name, OBJECT_SIZE, Piece, Writer};
+pub use self::sweeper::Sweeper;
 pub use crate::log::state::archived::{Archived, Head, Link};
 
 /// The objects of one log.
@@ -37,6 +40,11 @@ pub trait Objects {
 
     /// Returns fewer bytes if the object is missing or truncated.
     async fn read(&self, object: &Link, range: Range<u64>) -> Result<Bytes, Self::Cause>;
+
+    /// The [`newest_intact`] object that [precedes](Name::precedes) this one, whose links are lost.
+    async fn salvage(&self, before: &Link) -> Result<Option<Link>, Error<Self::Cause>> {
+        Err(Error::Damaged(*before))
+    }
 }
 
 /// The part of a log that is in the archive. Its newest records may be on the disks too.

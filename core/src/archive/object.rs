@@ -24,6 +24,7 @@ pub struct Name {
     pub number: u64,
     pub end: u64,
     pub origin: u64,
+    pub id: u64,
 }
 
 /// Consecutive blocks that are read and verified together.
@@ -73,6 +74,29 @@ impl Link {
         )
     }
 
+    /// Derives the link from the whole object, unless that is corrupt. Its time and position stay 0.
+    pub(super) fn of(name: Name, object: &Bytes) -> Option<Self> {
+        let mut size = 0;
+        while !object[size..].starts_with(MAGIC) {
+            size += Block::check(&object[size..]).ok()?.bytes().len();
+        }
+        let footer = &object[size..];
+        let last = Footer::decode(footer)?.pieces.pop()?;
+        let it = Self {
+            number: name.number,
+            origin: name.origin,
+            id: name.id,
+            first: Block::check(object).ok()?.header().first_offset.0,
+            end: last.end,
+            index: last.index,
+            size: size as u32,
+            footer_size: footer.len() as u32,
+            footer_sum: crc32c(footer),
+            ..Self::default()
+        };
+        (it.end == name.end && it.blocks_of(object).is_some()).then_some(it)
+    }
+
     /// The blocks of the whole object, unless it is corrupt.
     #[must_use]
     pub fn blocks_of(&self, object: &Bytes) -> Option<Bytes> {
@@ -103,13 +127,18 @@ impl Name {
     pub fn parse(name: &str) -> Option<Self> {
         let mut fields = name.split('#').next()?.splitn(4, '-');
         let mut number = || fields.next()?.parse().ok();
-        let it = Self {
+        Some(Self {
             number: number()?,
             end: number()?,
             origin: number()?,
-        };
-        let id = fields.next().filter(|it| it.len() == 16)?;
-        u64::from_str_radix(id, 16).ok().map(|_| it)
+            id: u64::from_str_radix(fields.next().filter(|it| it.len() == 16)?, 16).ok()?,
+        })
+    }
+
+    /// Whether it has earlier records of the same history. Another origin may hold some that a recovery lost.
+    #[must_use]
+    pub fn precedes(&self, link: &Link) -> bool {
+        self.number < link.number && self.end <= link.first && self.origin == link.origin
     }
 }
 

@@ -1,6 +1,6 @@
 //! The format of objects, and their links. `tests/it/shard/tiering.rs` runs the archiver with real shards.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
 
@@ -16,10 +16,16 @@ use crate::topology::{Log, Retention};
 #[derive(Default)]
 struct Store {
     objects: BTreeMap<u64, Bytes>,
+    names: Vec<String>,
     read_count: Cell<usize>,
     /// The date of the next object, if not the default.
     time: Option<u64>,
     offered_start: Cell<u64>,
+    now: u64,
+    deleted: RefCell<Vec<String>>,
+    refuses_deletions: bool,
+    list_count: Cell<usize>,
+    claim_check_count: Cell<usize>,
 }
 
 impl Objects for Store {
@@ -32,12 +38,20 @@ impl Objects for Store {
             it.slice(range.start as usize..range.end as usize)
         }))
     }
+
+    async fn salvage(&self, before: &Link) -> Result<Option<Link>, Error<()>> {
+        let read = async |name: String, _| {
+            let object = self.objects.get(&Name::parse(&name).unwrap().number);
+            Ok::<_, ()>(object.cloned().unwrap_or_default())
+        };
+        Ok(newest_intact(&self.names, |it| it.precedes(before), read).await?)
+    }
 }
 
-/// It supports only expiry.
+/// It supports no uploads.
 impl Host for Store {
     fn now(&self) -> u64 {
-        0
+        self.now
     }
     fn random(&self) -> u64 {
         0
@@ -49,13 +63,21 @@ impl Host for Store {
         Err(())
     }
     async fn list(&self) -> Result<Vec<String>, ()> {
-        Err(())
+        self.list_count.update(|it| it + 1);
+        let names = self
+            .names
+            .iter()
+            .filter(|it| !self.deleted.borrow().contains(it));
+        Ok(names.cloned().collect())
     }
-    async fn delete(&self, _: &str) -> Result<(), ()> {
-        Err(())
+    async fn delete(&self, names: &[String]) -> Result<(), ()> {
+        (!self.refuses_deletions)
+            .then(|| self.deleted.borrow_mut().extend_from_slice(names))
+            .ok_or(())
     }
     async fn check_claim(&self) -> Result<(), ()> {
-        Err(())
+        self.claim_check_count.update(|it| it + 1);
+        Ok(())
     }
     fn offer(&self, offer: Offer) {
         if let Offer::Expired { start, .. } = offer {
@@ -86,7 +108,82 @@ fn extend(store: &mut Store, head: Option<Head>, start: u64) -> Head {
             .unwrap_or_default()
             .finish(builder, 3, 0xab, store.time.unwrap_or(9));
     store.objects.insert(number, bytes.into());
+    store.names.push(head.last.name());
     head
+}
+
+/// A log that starts with the object of this number.
+fn tier(head: Head, oldest: u64) -> Tier {
+    Tier {
+        group: GroupId(1),
+        log: Log::default().into(),
+        archive: 0,
+        origin: 3,
+        archived: Some(Archived {
+            start: 2 * oldest,
+            position: oldest * u64::from(head.last.size),
+            head,
+        }),
+        dates: None,
+        pending: head.last.end..head.last.end,
+        pending_size: 0,
+        is_urgent: false,
+    }
+}
+
+fn sweep(sweeper: &mut Sweeper, store: &Store, tier: &Tier) {
+    if sweeper.is_due(tier, store.now) {
+        _ = finish(sweeper.step(store, tier));
+    }
+}
+
+#[test]
+fn adjacent_damaged_objects_hide_no_other_and_stop_no_upload() {
+    for lost in [0..3, 4..9, 125..128, 120..135, 254..258] {
+        let (mut store, mut head) = (Store::default(), None);
+        for number in 0..260 {
+            head = Some(extend(&mut store, head, 0));
+            // Some are lost while they are the newest, and some later.
+            if number + 1 == lost.end + lost.start % 2 * 9 {
+                store
+                    .objects
+                    .retain(|it, _| !lost.contains(it) || it % 2 == 0);
+                (store.objects.range_mut(lost.clone()))
+                    .for_each(|(_, it)| *it = vec![0; it.len()].into());
+            }
+        }
+        let chain = Chain::new(&store, head.unwrap(), 0);
+        for number in 0..260 {
+            let read = finish(chain.read(Want::Offset(2 * number), 1));
+            match lost.contains(&number) {
+                true => assert!(matches!(read, Err(Error::Damaged(_))), "{number}"),
+                false => assert_eq!(read, Ok(block(number)), "{number}"),
+            }
+        }
+        sweep(&mut Sweeper::default(), &store, &tier(head.unwrap(), 0));
+        assert!(store.deleted.borrow().is_empty(), "{lost:?}");
+    }
+}
+
+#[test]
+fn expired_objects_are_deleted_with_few_listings_and_refused_deletions_back_off() {
+    for kept_count in [1, 10, 200] {
+        let (mut store, mut head, mut sweeper) = (Store::default(), None, Sweeper::default());
+        for count in 1..=500_u64 {
+            let oldest = count.saturating_sub(kept_count);
+            (head, store.now) = (Some(extend(&mut store, head, 2 * oldest)), 5 * count);
+            sweep(&mut sweeper, &store, &tier(head.unwrap(), oldest));
+            assert_eq!(*store.deleted.borrow(), store.names[..oldest as usize]);
+        }
+        assert!(store.list_count.get() <= 8, "{:?}", store.list_count);
+        store.refuses_deletions = true;
+        store.claim_check_count.set(0);
+        for _ in 0..600 {
+            store.now += 1;
+            sweep(&mut sweeper, &store, &tier(head.unwrap(), 500));
+        }
+        assert_eq!(store.claim_check_count.get(), 14);
+    }
 }
 
 #[test]
@@ -157,6 +254,7 @@ fn only_names_of_objects_are_recognised() {
                 number,
                 end,
                 origin,
+                id,
             }),
         );
         assert_eq!(
@@ -190,7 +288,8 @@ fn an_object_with_a_date_in_the_future_expires_with_a_later_one_or_after_a_perio
                 ..Log::default()
             }
             .into(),
-            era: 3,
+            archive: 0,
+            origin: 3,
             archived: head.map(|head| Archived {
                 start: 0,
                 position: 0,

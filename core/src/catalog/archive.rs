@@ -3,8 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Check, Refusal};
-use crate::id::GroupId;
-use crate::topology::{Archive, Claim, KAFKA_GROUPS_LOG, Level, Log, Tiering, is_default};
+use crate::id::{GroupId, NodeId};
+use crate::topology::{
+    Archive, ArchiveUse, Claim, KAFKA_GROUPS_LOG, Level, Log, Tiering, is_default,
+};
 
 const LOCATION_SIZE_MAX: usize = 1024;
 /// Claims pile up only while the store refuses them.
@@ -32,28 +34,40 @@ impl StorageChange {
     }
 }
 
+fn check_location(location: &str) -> Result<(), Refusal> {
+    if location.len() > LOCATION_SIZE_MAX || location.contains(char::is_control) {
+        let reason = "a location has at most 1,024 bytes, and no control characters";
+        return Err(Refusal::new(Check::Invalid, reason, "use another one"));
+    }
+    Ok(())
+}
+
 impl Catalog {
+    /// The archive that a new folder at this location would replace.
+    pub fn abandoned_archive(&self, location: &str) -> Result<&Archive, Refusal> {
+        self.require_level(Level::V4, "abandoned archives")?;
+        check_location(location)?;
+        self.require_archive()
+    }
+
     /// The id that the archive would have at this location. It is `new_id` unless there are objects to keep.
     pub fn archive_id(&self, location: &str, new_id: u64) -> Result<u64, Refusal> {
         self.require_level(Level::V3, "tiered logs")?;
-        if location.len() > LOCATION_SIZE_MAX || location.contains(char::is_control) {
-            let reason = "a location has at most 1,024 bytes, and no control characters";
-            return Err(Refusal::new(Check::Invalid, reason, "use another one"));
-        }
+        check_location(location)?;
         let uploading = self.user_logs().find(|(_, log)| log.tiering.is_on());
         match (&self.topology.archive, uploading) {
             (Some(old), _) if old.location == location => Ok(old.id),
             (Some(old), Some((_, log))) => Err(Refusal::new(
                 Check::Conflict,
                 format!("log {} is uploading to {}", log.name, old.location),
-                "to move the archive, turn --tier off for all logs, and copy its contents first",
+                "to move the archive, turn --tier off for all logs, and copy its contents first; if it is lost, add --abandon-archive",
             )),
             (Some(old), None) if self.topology.has_tiered_log() => Ok(old.id),
             _ => Ok(new_id),
         }
     }
 
-    pub(super) fn require_archive(&self) -> Result<&Archive, Refusal> {
+    pub fn require_archive(&self) -> Result<&Archive, Refusal> {
         let fix = "set one with 'ringwood cluster set --archive LOCATION'";
         let missing = || {
             Refusal::new(
@@ -66,17 +80,54 @@ impl Catalog {
     }
 
     pub(super) fn set_archive(&mut self, location: String, id: u64, takes_over: bool) {
+        let generation = self.topology.archive_generation();
         let old = self.topology.archive.take().filter(|it| it.id == id);
-        let (claims, lost) = old.map_or((vec![Claim::default()], Vec::new()), |it| {
-            (it.claims, it.lost)
-        });
-        self.topology.archive = Some(Archive {
-            location,
+        let mut it = old.unwrap_or(Archive {
             id,
-            claims,
-            takes_over,
-            lost,
+            claims: vec![Claim::default()],
+            generation,
+            ..Archive::default()
         });
+        (it.location, it.takes_over) = (location, takes_over);
+        if takes_over {
+            it.nodes.clear();
+        }
+        self.topology.archive = Some(it);
+    }
+
+    /// Continues with a new folder. Each log then drops its objects by itself.
+    pub(super) fn abandon_archive(&mut self, location: String, id: u64) {
+        if let Some(old) = self.topology.archive.as_mut().filter(|it| it.id != id) {
+            old.generation += 1;
+        }
+        self.set_archive(location, id, false);
+    }
+
+    /// The first node to report is confirmed. From then on, only one that has kept its home confirms others.
+    pub(super) fn use_archive(
+        &mut self,
+        node: NodeId,
+        home: u32,
+        is_cut_off: bool,
+    ) -> Result<(), Refusal> {
+        let (members, archive) = (&self.topology.nodes, self.topology.archive.as_mut());
+        let it = archive.filter(|_| members.contains_key(&node));
+        let it = it.ok_or_else(Refusal::outdated)?;
+        let is_confirmed = it.nodes.is_empty() || it.confirms(node, home);
+        it.nodes.insert(
+            node,
+            ArchiveUse {
+                home,
+                is_confirmed,
+                is_cut_off,
+            },
+        );
+        it.nodes.retain(|node, other| {
+            other.is_confirmed |= is_confirmed;
+            members.contains_key(node)
+        });
+        self.topology.revision += 1;
+        Ok(())
     }
 
     /// Adds a claim above `seen`, which is the newest in the store.

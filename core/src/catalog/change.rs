@@ -110,6 +110,9 @@ pub enum Change {
     /// Makes this copy of the cluster the one that may change the archive.
     #[doc(hidden)]
     TakeOverArchive,
+    /// Gives up the archived records, and continues at this location, in a new folder with this random id.
+    #[doc(hidden)]
+    AbandonArchive(String, u64),
     /// Makes all of these changes, or none.
     #[doc(hidden)]
     Access(Vec<AccessChange>),

@@ -76,6 +76,12 @@ pub enum Action {
     Refuse(Refusal),
     /// A node has found this claim in the archive, and wants to write a newer one. From level 3 on.
     ClaimArchive { seen: Claim },
+    /// See [`ArchiveUse`](crate::topology::ArchiveUse). From level 4 on.
+    UseArchive {
+        node: NodeId,
+        home: u32,
+        is_cut_off: bool,
+    },
 }
 
 /// A planned change.
@@ -181,6 +187,11 @@ pub enum Edit {
         location: String,
         id: u64,
         takes_over: bool,
+    },
+    /// From level 4 on.
+    AbandonArchive {
+        location: String,
+        id: u64,
     },
     Move(Moves),
     /// Starts reassignments, or joins those that are running. From level 3 on.

@@ -376,6 +376,11 @@ impl Catalog {
                 outcome = Outcome::Lease(self.leases.apply_with(has_reserve, command));
             }
             Action::ClaimArchive { seen } => self.claim_archive(seen, id)?,
+            Action::UseArchive {
+                node,
+                home,
+                is_cut_off,
+            } => self.use_archive(node, home, is_cut_off)?,
             Action::Refuse(refusal) => return Err(refusal),
             Action::Request { .. } => return Err(Refusal::outdated()),
         }
@@ -561,6 +566,7 @@ impl Catalog {
                 id,
                 takes_over,
             } => self.set_archive(location, id, takes_over),
+            Edit::AbandonArchive { location, id } => self.abandon_archive(location, id),
             Edit::HealAfter { millis } => self.heal_after_ms = millis,
             Edit::SetLevel { level } => self.raise_level(level),
             Edit::Unregister { nodes } => self.remove_members(&nodes),

@@ -1,3 +1,4 @@
+mod archive;
 mod assignments;
 mod epochs;
 mod healing;

@@ -2,7 +2,8 @@
 //!
 //! Most markers are in the fetch itself. For the other records, the search follows the links between
 //! abort markers back from the last one. Links cannot skip the aborts that a long transaction spans, so
-//! there it also scans the log forwards, and remembers the result for the following fetches.
+//! there it also scans the log forwards, and remembers the result for the following fetches. If a read meets
+//! damage, the search continues in the other way.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -63,6 +64,9 @@ pub struct AbortSearch {
     /// The scan from the last abort that a long transaction spans, which finds that one's marker.
     far: Option<Section>,
     scan_count: u32,
+    /// The links, and the near scan, have met damage.
+    are_links_lost: bool,
+    is_near_lost: bool,
     wanted: Read,
     found: Vec<Marker>,
 }
@@ -119,6 +123,8 @@ impl AbortSearch {
             near: Section::at(end),
             far: None,
             scan_count: 0,
+            are_links_lost: false,
+            is_near_lost: false,
             wanted: Read::Near,
             found: aborts.copied().collect(),
         }
@@ -138,7 +144,9 @@ impl AbortSearch {
             } else if let Some(section) = far.and_then(cached) {
                 self.far = Some(Section::at(section.offsets.end));
                 section.markers.iter().for_each(|it| self.on_scanned(it));
-            } else if self.link_count / LINKS_PER_SCAN > self.scan_count {
+            } else if self.are_links_lost
+                || !self.is_near_lost && self.link_count / LINKS_PER_SCAN > self.scan_count
+            {
                 let size = (SCAN_SIZES.start << self.scan_count.min(8)).min(SCAN_SIZES.end);
                 let far = far.filter(|_| self.scan_count % 2 == 1);
                 self.wanted = far.map_or(Read::Near, |_| Read::Far);
@@ -185,7 +193,23 @@ impl AbortSearch {
         cache.add_section(self.log, section.clone(), self.end);
         self.scan_count += 1;
         markers.into_iter().for_each(|it| self.on_scanned(it));
+        // The scan has passed the ends of all transactions with records in the fetch.
+        if matches!(self.wanted, Read::Near)
+            && read.markers.iter().any(|it| it.stable_end >= self.end)
+        {
+            self.undecided.clear();
+        }
         true
+    }
+
+    /// Continues after the wanted read has met damage. Returns false if the outcome depends on those records.
+    pub fn on_damage(&mut self) -> bool {
+        match self.wanted {
+            Read::Link(_) => self.are_links_lost |= self.earlier.take().is_none(),
+            Read::Near => self.is_near_lost = true,
+            Read::Far => self.far = None,
+        }
+        !(self.are_links_lost && self.is_near_lost)
     }
 
     fn decide(&mut self, marker: &Marker) {
@@ -246,6 +270,7 @@ mod tests {
         /// The producer, and whether the record may be in a transaction.
         entries: Vec<Result<(u64, bool), Marker>>,
         aborted: BTreeMap<u64, Vec<Range<u64>>>,
+        damaged: Range<u64>,
     }
 
     impl Log {
@@ -315,7 +340,14 @@ mod tests {
             let mut search = AbortSearch::new(GroupId(1), &outline, &stability);
             while let Some((offset, size)) = search.wanted(cache) {
                 assert!(offset >= from, "it may be trimmed");
-                let count = size.div_ceil(ENTRY_SIZE).into();
+                if self.damaged.contains(&offset) {
+                    assert!(search.on_damage(), "{from} needs {offset}");
+                    continue;
+                }
+                let readable = self.damaged.start.checked_sub(offset).filter(|it| *it > 0);
+                let count = readable
+                    .unwrap_or(u64::MAX)
+                    .min(size.div_ceil(ENTRY_SIZE).into());
                 assert!(search.on_read(&self.outline(offset, count), cache));
                 cost += READ_COST + count;
             }
@@ -346,6 +378,23 @@ mod tests {
             for _ in 0..200 {
                 log.fetch(rng.below(log.end()), 1 + rng.below(50), cache);
             }
+        }
+    }
+
+    #[test]
+    fn damage_stops_no_fetch_whose_transactions_end_outside_it() {
+        let (rng, mut log) = (&mut Rng::new(1), Log::default());
+        let ends = [(); 3].map(|()| {
+            log.churn(rng, 1000, |log, _| {
+                log.entries.push(Ok((100 + log.end(), true)))
+            });
+            log.write(0);
+            log.close(0, true);
+            log.end()
+        });
+        log.damaged = ends[0]..ends[1];
+        for from in (0..ends[0] - 20).chain(ends[1]..ends[2]).step_by(7) {
+            log.fetch(from, 20, &mut AbortCache::default());
         }
     }
 

@@ -175,7 +175,7 @@ struct Request {
     is_within_log: bool,
     /// The last reply said that the records have yet to come from the archive or a backup.
     is_unavailable: bool,
-    /// It ends at such a reply.
+    /// It ends at such a reply, and at damage in the archive.
     fails_fast: bool,
 }
 
@@ -450,12 +450,13 @@ impl Requests {
             _ => Stability::SIZE,
         };
         let is_empty = payload.received.size() <= empty_size && outcome == FetchOutcome::Ok;
-        pending.is_unavailable =
-            outcome == FetchOutcome::Busy && reply.retry_after_us == UNAVAILABLE_RETRY_US;
+        let is_of_archive = reply.retry_after_us == UNAVAILABLE_RETRY_US;
+        pending.is_unavailable = outcome == FetchOutcome::Busy && is_of_archive;
         let error = match outcome {
             FetchOutcome::Busy if pending.is_unavailable && pending.fails_fast => {
                 AskError::TimedOut
             }
+            FetchOutcome::Damaged if is_of_archive && pending.fails_fast => AskError::Damaged,
             FetchOutcome::Damaged => {
                 pending.on_blocks_lost(now, connection, end_offset);
                 return Some(served);

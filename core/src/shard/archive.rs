@@ -3,24 +3,26 @@
 use super::{ColdRead, ColdResult, Effects, Shard};
 use crate::archive::{Import, ImportError, Imported, Offer, Tier};
 use crate::id::{GroupId, Nanos};
-use crate::topology::era_of;
 
 #[doc(hidden)]
 impl Shard {
-    /// The tiered logs that this shard leads.
+    /// The tiered logs that this shard leads, except those with objects in another archive than its own.
     #[must_use]
     pub fn tiers(&self) -> Vec<Tier> {
-        let groups = &self.replicas.groups;
+        let (groups, topology) = (&self.replicas.groups, &self.cx.topology);
         let tiers = groups.slots().into_iter().filter_map(|slot| {
             let group = &groups[slot];
-            (group.log().tiering.has_been_on() && group.is_established()).then(|| {
-                let archived = group.archived().copied();
+            let archived = group.archived().copied();
+            let is_current = archived
+                .is_none_or(|it| it.head.last.generation() == topology.archive_generation());
+            (group.log().tiering.has_been_on() && group.is_established() && is_current).then(|| {
                 let from = archived.map_or(group.start().0, |it| it.end());
                 let (cx, members) = (&self.cx, group.raft().membership());
                 Tier {
                     group: group.id(),
                     log: group.log().clone(),
-                    era: era_of(self.cx.topology.revision),
+                    archive: topology.archive.as_ref().map_or(0, |it| it.id),
+                    origin: topology.archive_origin(),
                     archived,
                     dates: cx
                         .time()

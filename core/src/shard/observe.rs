@@ -180,7 +180,11 @@ impl Shard {
                 bytes: group.untrimmed_size() + kept.map_or(0, |it| groups[it].untrimmed_size()),
                 is_leader: group.raft().is_leader(),
                 archived: group.archived().map(|it| ArchivedPart {
-                    bytes: it.size(),
+                    bytes: if it.start < it.head.last.end {
+                        it.size()
+                    } else {
+                        0
+                    },
                     end: it.end(),
                     local_start: it.start.max(group.trims().start().0),
                 }),

@@ -1,12 +1,13 @@
 //! The settings of [tiered storage](crate::archive): a log's limits, and the cluster's archive.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Retention, Topology, is_default};
-use crate::id::GroupId;
+use super::{Retention, Topology, era_of, is_default};
+use crate::id::{GroupId, NodeId};
 
 /// Whether a log's records move to the archive, and how many stay on the disks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +37,24 @@ pub struct Archive {
     /// The groups of logs that a recovery has lost. Their objects are the last copy, and stay.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<Range<GroupId>>,
+    /// Counts the archives that were abandoned. A log drops objects of an earlier generation. This and the
+    /// next are stored from [`Level::V4`](super::Level::V4) on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub generation: u32,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub nodes: BTreeMap<NodeId, ArchiveUse>,
+}
+
+/// What a node has reported about its use of the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchiveUse {
+    /// A checksum of what a copy of the node does not share: its directory's inode, its host and its address.
+    pub home: u32,
+    /// It has run in one cluster with a node that had kept its confirmed home. Only then may it write a claim.
+    pub is_confirmed: bool,
+    /// It cannot use the store, and another node could. It hands over its tiered logs.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_cut_off: bool,
 }
 
 /// Tells a cluster from copies of its data directories, which have the same archive.
@@ -80,6 +99,34 @@ impl Tiering {
     }
 }
 
+impl Archive {
+    /// Whether the node, with this home, is known to belong to the original cluster and not to a copy.
+    #[must_use]
+    pub fn confirms(&self, node: NodeId, home: u32) -> bool {
+        (self.nodes.get(&node)).is_some_and(|it| it.home == home && it.is_confirmed)
+    }
+
+    #[must_use]
+    pub fn is_cut_off(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|it| it.is_cut_off)
+    }
+
+    /// Whether a report with these values would change anything.
+    #[must_use]
+    pub fn needs_report(&self, node: NodeId, home: u32, is_cut_off: bool) -> bool {
+        let known = self.nodes.get(&node).map(|it| (it.home, it.is_cut_off));
+        known != Some((home, is_cut_off))
+            || self.confirms(node, home) && self.nodes.values().any(|it| !it.is_confirmed)
+    }
+
+    /// Whether a store with this newest claim is an older copy of the archive.
+    #[must_use]
+    pub fn has_outgrown(&self, newest: Claim) -> bool {
+        !self.claims.contains(&newest)
+            && (newest.number == 0 || self.claims.first() > Some(&newest))
+    }
+}
+
 impl Claim {
     /// The inverse of its `Display`.
     #[must_use]
@@ -104,6 +151,20 @@ impl Topology {
     pub fn is_purged(&self, group: GroupId) -> bool {
         let mut lost = self.archive.iter().flat_map(|it| &it.lost);
         self.is_deleted(group) && !lost.any(|it| it.contains(&group))
+    }
+
+    pub(crate) fn archive_generation(&self) -> u32 {
+        self.archive.as_ref().map_or(0, |it| it.generation)
+    }
+
+    /// The origin of the objects that are uploaded now.
+    pub(crate) fn archive_origin(&self) -> u64 {
+        u64::from(self.archive_generation()) << 32 | era_of(self.revision)
+    }
+
+    /// Whether the node cannot use the archive, although another can.
+    pub(crate) fn is_cut_off(&self, node: NodeId) -> bool {
+        self.archive.as_ref().is_some_and(|it| it.is_cut_off(node))
     }
 
     /// Whether any log may have objects in the archive.

@@ -30,6 +30,8 @@ pub(crate) struct Budget {
     pub(crate) reads: Semaphore,
     /// Searches by time, which read as much. They are slow, so they do not take the slots of fetches.
     pub(crate) searches: Semaphore,
+    /// Those that wait for the archive.
+    pub(crate) cold_searches: Semaphore,
     /// Checks of large batches. A compressed batch takes all slots.
     pub(crate) large_checks: Semaphore,
 }
@@ -50,6 +52,7 @@ impl Budget {
             records: Pool::new(64 * unit, 32 * unit),
             reads: Semaphore::new(28),
             searches: Semaphore::new(4),
+            cold_searches: Semaphore::new(4),
             large_checks: Semaphore::new(LARGE_CHECK_COUNT as usize),
         }
     }

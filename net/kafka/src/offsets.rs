@@ -129,14 +129,25 @@ impl Broker {
 
     /// The first record with at least this timestamp.
     async fn find_time(&self, partition: Partition<'_>, time: i64) -> Result<Found, FetchError> {
-        let _slot = self.memory.searches.acquire().await;
-        while let Some(offset) = partition.offset_at(time).await? {
+        let mut _slot = self.memory.searches.acquire().await;
+        let mut is_cold = false;
+        loop {
+            let offset = match partition.offset_at(time, is_cold).await {
+                Err(FetchError::Unavailable) if !is_cold => {
+                    drop(_slot);
+                    (_slot, is_cold) = (self.memory.cold_searches.acquire().await, true);
+                    continue;
+                }
+                offset => offset?,
+            };
+            let Some(offset) = offset else {
+                return Ok(None);
+            };
             match partition.timestamp_at(offset).await {
                 Err(FetchError::Trimmed { .. }) => {}
                 time => return Ok(Some((offset, time?))),
             }
         }
-        Ok(None)
     }
 
     /// The first record with the highest timestamp. Starting from the last record's, it doubles its

@@ -84,8 +84,19 @@ impl<'a> Partition<'a> {
     }
 
     /// The first offset whose record has at least this timestamp.
-    pub(crate) async fn offset_at(self, time: i64) -> Result<Option<u64>, FetchError> {
-        self.client.offset_at_time(self.log, time).await
+    pub(crate) async fn offset_at(
+        self,
+        time: i64,
+        waits_for_archive: bool,
+    ) -> Result<Option<u64>, FetchError> {
+        match waits_for_archive {
+            true => self.client.offset_at_time(self.log, time).await,
+            false => {
+                self.client
+                    .offset_at_time_within(self.log, time, Duration::ZERO)
+                    .await
+            }
+        }
     }
 
     pub(crate) async fn timestamp_at(self, offset: u64) -> Result<Option<i64>, FetchError> {

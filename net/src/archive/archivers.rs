@@ -1,27 +1,22 @@
-//! Runs the archivers of the tiered logs that this node leads.
+//! Runs the archivers and sweepers of the tiered logs that this node leads.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use ringwood_core::archive::{
-    Archiver, Builder, Error, Host, Link, OBJECT_SIZE, Objects, Offer, Tier, Want,
-};
-use ringwood_core::client::Isolation;
+use ringwood_core::archive::{Archiver, Error, OBJECT_SIZE, Sweeper, Tier, Want};
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::LARGE_BODY_SIZE_MAX;
+use ringwood_core::topology::Level;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::Service;
 use super::health::Subject;
-use crate::client::{Client, FetchError};
-use crate::clock;
-use crate::event_loop::Command;
+use super::leader::{Leader, seconds_since_boot};
+use super::{Description, Service};
 
-/// The steps that run at a time, and the memory of their objects.
+/// The steps of each kind that run at a time, and the memory of their objects.
 const STEP_COUNT_MAX: usize = 16;
 const UPLOADS_SIZE_MAX: u64 = 100 << 20;
 /// The shards are asked this often, and shortly after each step, when its offer is probably committed.
@@ -29,15 +24,143 @@ const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_MIN: Duration = Duration::from_millis(3);
 const PAUSE_PER_LOG: Duration = Duration::from_micros(50);
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+/// A log whose start keeps moving is described this often.
+const DESCRIPTION_PAUSE: Duration = Duration::from_secs(60);
 
-struct Leader {
-    service: Rc<Service>,
-    client: Client,
-    tier: Tier,
+/// An archiver, and the description that it has stored.
+struct Uploader {
+    archiver: Archiver,
+    described: Option<Description>,
+    /// A new start alone waits until then.
+    describe_at: Instant,
 }
 
-fn seconds_since_boot() -> u64 {
-    clock::now().0 / 1_000_000_000
+/// The workers of one kind, by the log and the id of its archive.
+struct Workers<T> {
+    /// Each with the time of its next step.
+    idle: BTreeMap<Key, (T, Instant)>,
+    /// Each with the memory of its step.
+    running: BTreeMap<Key, u64>,
+    steps: JoinSet<(Key, T, bool)>,
+}
+
+type Key = (GroupId, u64);
+
+fn key(tier: &Tier) -> Key {
+    (tier.group, tier.archive)
+}
+
+impl<T: 'static> Workers<T> {
+    fn new() -> Self {
+        Self {
+            idle: BTreeMap::new(),
+            running: BTreeMap::new(),
+            steps: JoinSet::new(),
+        }
+    }
+
+    /// Starts the steps for which `due` returns their memory, and drops the idle workers of other logs. The
+    /// log that has waited longest goes first, and smaller ones do not overtake it.
+    fn start<F: Future<Output = (T, bool)> + 'static>(
+        &mut self,
+        tiers: &[Tier],
+        new: impl Fn() -> T,
+        mut due: impl FnMut(&mut T, &Tier) -> Option<u64>,
+        step: impl Fn(T, &Tier) -> F,
+    ) {
+        let mut tiers = Vec::from_iter(
+            tiers
+                .iter()
+                .filter(|it| !self.running.contains_key(&key(it))),
+        );
+        tiers.sort_by_cached_key(|it| self.idle.get(&key(it)).map(|(_, at)| *at));
+        let (mut earlier, now, mut has_room) =
+            (std::mem::take(&mut self.idle), Instant::now(), true);
+        for tier in tiers {
+            let key = key(tier);
+            let (mut worker, at) = earlier.remove(&key).unwrap_or_else(|| (new(), now));
+            let size = due(&mut worker, tier).filter(|_| at <= now);
+            has_room &= size.is_none_or(|size| {
+                self.running.len() < STEP_COUNT_MAX
+                    && self.running.values().sum::<u64>() + size <= UPLOADS_SIZE_MAX
+            });
+            if let Some(size) = size.filter(|_| has_room) {
+                let step = step(worker, tier);
+                self.steps.spawn_local(async move {
+                    let (worker, has_failed) = step.await;
+                    (key, worker, has_failed)
+                });
+                self.running.insert(key, size);
+            } else {
+                self.idle.insert(key, (worker, at));
+            }
+        }
+    }
+
+    /// Waits for a step, and takes all that have ended.
+    async fn finish(&mut self) -> Option<()> {
+        let first = self.steps.join_next().await?;
+        let others = std::iter::from_fn(|| self.steps.try_join_next());
+        for done in [first].into_iter().chain(others) {
+            let (key, worker, has_failed) = done.expect("a step does not panic");
+            self.running.remove(&key);
+            let next = Instant::now() + FAILURE_PAUSE * u32::from(has_failed);
+            self.idle.insert(key, (worker, next));
+        }
+        Some(())
+    }
+}
+
+impl Uploader {
+    fn new() -> Self {
+        Self {
+            archiver: Archiver::new(OBJECT_SIZE),
+            described: None,
+            describe_at: Instant::now(),
+        }
+    }
+
+    fn wants_description(&self, tier: &Tier, level: Level) -> bool {
+        let is_outdated = |it: &Description| {
+            it.log != tier.log || it.start != tier.start() && Instant::now() >= self.describe_at
+        };
+        level >= Level::V4 && self.described.as_ref().is_none_or(is_outdated)
+    }
+
+    async fn step(mut self, host: Leader) -> (Self, bool) {
+        let (tier, mut result) = (&host.tier, Ok(()));
+        if self.wants_description(tier, host.service.topology().level) {
+            let (log, start) = (Arc::clone(&tier.log), tier.start());
+            let new = Description { log, start };
+            result = host.describe(&new).await.map_err(Error::Request);
+            if result.is_ok()
+                && self
+                    .described
+                    .replace(new)
+                    .is_some_and(|it| it.start != start)
+            {
+                self.describe_at = Instant::now() + DESCRIPTION_PAUSE;
+            }
+        }
+        let result = self.archiver.step(&host, tier).await.and(result);
+        (self, host.report(Subject::Upload(tier.group), result))
+    }
+}
+
+impl Leader {
+    /// Returns whether the step has failed.
+    fn report(&self, subject: Subject, result: Result<(), Error<String>>) -> bool {
+        let has_failed = result.is_err();
+        let cause = result.err().and_then(|error| match error {
+            Error::Request(cause) => Some(cause),
+            Error::Damaged(link) => {
+                (self.service).suspect(self.tier.group, Want::Offset(link.end - 1));
+                None
+            }
+        });
+        self.service.note(subject, cause);
+        has_failed
+    }
 }
 
 impl Service {
@@ -49,145 +172,55 @@ impl Service {
                 Err(_) => sleep(PAUSE).await,
             }
         };
-        // An idle archiver with the time of its next step, and the memory of a running one.
-        let mut idle = BTreeMap::<GroupId, (Archiver, Instant)>::new();
-        let (mut running, mut steps) = (BTreeMap::<GroupId, u64>::new(), JoinSet::new());
+        let host = |tier: &Tier| Leader {
+            service: Rc::clone(self),
+            client: client.clone(),
+            tier: tier.clone(),
+        };
+        let (mut uploaders, mut sweepers) = (Workers::<Uploader>::new(), Workers::<Sweeper>::new());
+        let mut folder = None;
         loop {
             let mut tiers = self.setup.shards.tiers().await;
             let waiting = tiers.iter().filter(|it| it.log.tiering.is_on());
             self.count(|it| {
                 it.pending_bytes = waiting.map(|it| it.pending_size).sum();
-                it.archived_bytes = tiers
-                    .iter()
-                    .flat_map(|it| it.archived)
-                    .map(|it| it.size())
-                    .sum();
+                let archived = tiers.iter().flat_map(|it| it.archived);
+                it.archived_bytes = archived.map(|it| it.size()).sum();
             });
-            // The log that has waited longest goes first, and smaller ones do not overtake it.
-            tiers.sort_by_cached_key(|it| idle.get(&it.group).map(|(_, at)| *at));
-            let (mut earlier, now) = (std::mem::take(&mut idle), Instant::now());
-            let (mut has_room, seconds) = (self.claimed.get().is_some(), seconds_since_boot());
-            tiers.retain(|it| !running.contains_key(&it.group));
-            for tier in tiers {
-                let (group, new) = (tier.group, || (Archiver::new(OBJECT_SIZE), now));
-                let (mut archiver, at) = earlier.remove(&group).unwrap_or_else(new);
-                let size = tier.pending_size.min(LARGE_BODY_SIZE_MAX as u64);
-                let is_due = archiver.is_due(&tier, seconds) && at <= now;
-                has_room &= !is_due
-                    || running.len() < STEP_COUNT_MAX
-                        && running.values().sum::<u64>() + size <= UPLOADS_SIZE_MAX;
-                if is_due && has_room {
-                    let (service, client) = (Rc::clone(self), client.clone());
-                    steps.spawn_local(
-                        Leader {
-                            service,
-                            client,
-                            tier,
-                        }
-                        .step(archiver),
-                    );
-                    running.insert(group, size);
-                } else {
-                    idle.insert(group, (archiver, at));
+            if !self.has_folder(folder.as_ref()) {
+                // It may lack objects and descriptions that the earlier one had.
+                (folder, sweepers) = (self.folder.borrow().clone(), Workers::new());
+                uploaders
+                    .idle
+                    .values_mut()
+                    .for_each(|it| it.0.described = None);
+            }
+            tiers.retain(|it| self.claimed.get() == Some(it.archive));
+            let (now, level) = (seconds_since_boot(), self.topology().level);
+            let due = |it: &mut Uploader, tier: &Tier| {
+                let is_due = it.archiver.is_due(tier, now) || it.wants_description(tier, level);
+                if let Some((sweeper, _)) = sweepers.idle.get_mut(&key(tier)) {
+                    sweeper.follow(&mut it.archiver, now);
                 }
-            }
-            let first = tokio::select! {
-                Some(done) = steps.join_next() => Some(done),
-                () = sleep(PAUSE) => None,
+                is_due.then_some(tier.pending_size.min(LARGE_BODY_SIZE_MAX as u64))
             };
-            sleep(PAUSE_MIN + PAUSE_PER_LOG * idle.len() as u32).await;
-            for done in first
-                .into_iter()
-                .chain(std::iter::from_fn(|| steps.try_join_next()))
-            {
-                let (group, archiver, at) = done.expect("a step does not panic");
-                running.remove(&group);
-                idle.insert(group, (archiver, at));
+            uploaders.start(&tiers, Uploader::new, due, |it, tier| it.step(host(tier)));
+            let due = |it: &mut Sweeper, tier: &Tier| it.is_due(tier, now).then_some(0);
+            sweepers.start(&tiers, Sweeper::default, due, |mut it, tier| {
+                let host = host(tier);
+                async move {
+                    let result = it.step(&host, &host.tier).await;
+                    (it, host.report(Subject::Sweep(host.tier.group), result))
+                }
+            });
+            let led = BTreeSet::from_iter(tiers.iter().map(|it| it.group));
+            self.forget_sweeps(|group| !led.contains(&group));
+            tokio::select! {
+                Some(()) = uploaders.finish() => {}
+                Some(()) = sweepers.finish() => {}
+                () = sleep(PAUSE) => {}
             }
+            sleep(PAUSE_MIN + PAUSE_PER_LOG * tiers.len() as u32).await;
         }
-    }
-}
-
-impl Leader {
-    async fn step(self, mut archiver: Archiver) -> (GroupId, Archiver, Instant) {
-        let (result, group) = (archiver.step(&self, &self.tier).await, self.tier.group);
-        let next = Instant::now() + FAILURE_PAUSE * u32::from(result.is_err());
-        match result {
-            Ok(()) => self.service.note(Subject::Log(group), None),
-            Err(Error::Request(cause)) => self.service.note(Subject::Log(group), Some(cause)),
-            Err(Error::Damaged(link)) => self.service.suspect(group, Want::Offset(link.end - 1)),
-        }
-        (group, archiver, next)
-    }
-}
-
-impl Objects for Leader {
-    type Cause = String;
-
-    async fn read(&self, object: &Link, range: Range<u64>) -> Result<Bytes, String> {
-        self.service.download(self.tier.group, object, range).await
-    }
-}
-
-impl Host for Leader {
-    fn now(&self) -> u64 {
-        seconds_since_boot()
-    }
-
-    fn random(&self) -> u64 {
-        clock::random_u64()
-    }
-
-    async fn fill(&self, builder: &mut Builder, end: u64) -> Result<bool, String> {
-        match (self
-            .client
-            .fill_object(self.tier.group, builder, end, Isolation::Archiver))
-        .await
-        {
-            Ok(()) => Ok(true),
-            Err(FetchError::Trimmed { .. } | FetchError::UnknownLog) => Ok(false),
-            Err(error) => Err(format!(
-                "cannot read log {} at offset {}: {error}",
-                self.tier.log.name,
-                builder.end()
-            )),
-        }
-    }
-
-    async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), String> {
-        let (folder, size) = (self.service.folder().await?, bytes.len() as u64);
-        folder
-            .store
-            .put(folder.object(self.tier.group, name), bytes)
-            .await?;
-        self.service.count(|it| it.uploaded_bytes += size);
-        Ok(())
-    }
-
-    async fn list(&self) -> Result<Vec<String>, String> {
-        let folder = self.service.folder().await?;
-        folder.store.list(folder.log(self.tier.group)).await
-    }
-
-    async fn delete(&self, name: &str) -> Result<(), String> {
-        let folder = self.service.folder().await?;
-        folder
-            .store
-            .delete(folder.object(self.tier.group, name))
-            .await?;
-        self.service.count(|it| it.deleted_objects += 1);
-        Ok(())
-    }
-
-    async fn check_claim(&self) -> Result<(), String> {
-        self.service.check_claim().await
-    }
-
-    fn offer(&self, offer: Offer) {
-        let command = Command::Offer(self.tier.group, Box::new(offer));
-        self.service
-            .setup
-            .shards
-            .command(self.tier.log.shard, command);
     }
 }

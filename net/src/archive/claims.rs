@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use ringwood_core::catalog::Action;
 use ringwood_core::id::GroupId;
-use ringwood_core::topology::{Archive, Claim};
+use ringwood_core::topology::{Archive, Claim, Level};
 use tokio::time::{Instant, sleep};
 
-use super::Service;
 use super::health::Subject;
+use super::{Folder, Service};
 
 const PAUSE: Duration = Duration::from_millis(500);
 /// An idle node notices an outage within this time.
@@ -18,28 +18,77 @@ const CHECK_PAUSE: Duration = Duration::from_secs(5);
 const RENEW_PAUSE: Duration = Duration::from_secs(300);
 /// An upload can arrive after its log is deleted. So the folders are listed again, at growing distances.
 const PURGE_PAUSE_MAX: Duration = Duration::from_secs(3600);
-
-fn check_own(archive: &Archive, newest: Claim) -> Result<(), String> {
-    archive.claims.contains(&newest).then_some(()).ok_or_else(|| {
-        format!(
-            "another copy of this cluster has used {}, so this one only reads there; if that copy has stopped for good, run 'ringwood cluster set --take-over-archive'",
-            archive.location
-        )
-    })
-}
+/// The pause after a failed deletion doubles up to this.
+const PURGE_RETRY_PAUSE_MAX: Duration = Duration::from_secs(64);
+/// The claim is checked again after this many deletions.
+const DELETION_COUNT_MAX: usize = 1000;
+const TAKE_OVER: &str = "run 'ringwood cluster set --take-over-archive'";
 
 impl Service {
     /// Fails unless this process has written a claim, and the store's newest is this cluster's.
     pub(super) async fn check_claim(&self) -> Result<(), String> {
-        let folder = self.folder().await?;
-        let (newest, _) = folder.claims().await?;
-        if !(self.topology().archive.iter()).any(|it| it.claims.contains(&newest)) {
-            check_own(&self.ask_catalog(None).await?.0, newest)?;
+        let (folder, topology) = (self.folder().await?, self.topology());
+        let last = topology.archive.as_ref().and_then(|it| it.claims.last());
+        // Whoever writes a claim deletes the older ones.
+        if !folder
+            .has(folder.claim(last.copied().unwrap_or_default()))
+            .await?
+        {
+            let (newest, _) = folder.claims().await?;
+            if !topology
+                .archive
+                .iter()
+                .any(|it| it.claims.contains(&newest))
+            {
+                self.check_own(&folder, &self.ask_catalog(None).await?.0, newest)
+                    .await?;
+            }
         }
         match self.claimed.get() == Some(folder.id) {
             true => Ok(()),
             false => Err("this node has not written its claim yet".into()),
         }
+    }
+
+    /// Disputes a foreign claim, unless this cluster is known to be the copy.
+    async fn check_own(
+        &self,
+        folder: &Folder,
+        archive: &Archive,
+        newest: Claim,
+    ) -> Result<(), String> {
+        let location = &archive.location;
+        if archive.claims.contains(&newest) {
+            return Ok(());
+        } else if archive.has_outgrown(newest) {
+            return Err(format!(
+                "{location} holds an older copy of the archive; to check it and continue there, run 'ringwood cluster set --archive {location}'"
+            ));
+        }
+        if !archive.takes_over
+            && archive.confirms(self.setup.me, self.setup.home)
+            && !folder.has(folder.dispute()).await?
+        {
+            // A copy may lack the right to write.
+            let _ = folder.store.put(folder.dispute(), b"\n".to_vec()).await;
+        }
+        Err(format!(
+            "another copy of this cluster has used {location}, so this one only reads there; if that copy has stopped for good, {TAKE_OVER}"
+        ))
+    }
+
+    /// Deletes objects of records. The caller has checked the claim.
+    pub(super) async fn delete(&self, folder: &Folder, names: Vec<String>) -> Result<(), String> {
+        if folder.has(folder.dispute()).await? {
+            return Err(format!(
+                "another copy of this cluster also claims {}, so nothing is deleted there; stop that copy, then {TAKE_OVER}",
+                folder.location
+            ));
+        }
+        let count = names.len() as u64;
+        folder.store.delete(names).await?;
+        self.count(|it| it.deleted_objects += count);
+        Ok(())
     }
 
     /// Never ends.
@@ -78,8 +127,18 @@ impl Service {
         let folder = self.folder().await?;
         let (seen, older) = folder.claims().await?;
         let (mut archive, _) = self.ask_catalog(None).await?;
-        if !archive.takes_over {
-            check_own(&archive, seen)?;
+        let takes_over = archive.takes_over;
+        if !takes_over {
+            self.check_own(&folder, &archive, seen).await?;
+        }
+        if self.topology().level >= Level::V4 && !archive.confirms(self.setup.me, self.setup.home) {
+            return Err(format!(
+                "this may be a copy of the cluster that owns {}, because no running node has kept its directory, host and address, so it only reads there; if no other copy will run again, {TAKE_OVER}",
+                archive.location
+            ));
+        }
+        if takes_over && folder.has(folder.dispute()).await? {
+            folder.store.delete(vec![folder.dispute()]).await?;
         }
         if archive.takes_over || unwritten.is_none_or(|it| !archive.claims.contains(&it)) {
             (archive, _) = self
@@ -87,20 +146,23 @@ impl Service {
                 .await?;
             *unwritten = archive.claims.last().copied();
         }
-        folder
-            .put_claim(unwritten.ok_or("the catalog has no claim")?)
-            .await?;
+        let claim = unwritten.ok_or("the catalog has no claim")?;
+        folder.put_claim(claim).await?;
         *unwritten = None;
         self.claimed.set(Some(folder.id));
-        for claim in older {
-            folder.store.delete(folder.claim(claim)).await?;
-        }
+        // Uploads do not depend on the right to delete.
+        let older = older.into_iter().chain([seen]).filter(|it| *it < claim);
+        let _ = folder
+            .store
+            .delete(older.map(|it| folder.claim(it)).collect())
+            .await;
         Ok(())
     }
 
     /// Never ends.
     pub(super) async fn purge(&self) {
         let (mut known, mut pause, mut due) = (BTreeSet::new(), PAUSE, Instant::now());
+        let mut retry_pause = CHECK_PAUSE;
         loop {
             sleep(PAUSE).await;
             let topology = self.topology();
@@ -115,9 +177,12 @@ impl Service {
             if Instant::now() >= due && self.claimed.get().is_some() {
                 let error = self.delete_folders().await.err();
                 if error.is_none() {
-                    pause = PURGE_PAUSE_MAX.min(4 * pause);
+                    (pause, retry_pause) = (PURGE_PAUSE_MAX.min(16 * pause), CHECK_PAUSE);
+                    due = Instant::now() + pause;
+                } else {
+                    due = Instant::now() + retry_pause;
+                    retry_pause = PURGE_RETRY_PAUSE_MAX.min(2 * retry_pause);
                 }
-                due = Instant::now() + if error.is_some() { CHECK_PAUSE } else { pause };
                 self.note(Subject::Purge, error);
             }
         }
@@ -128,16 +193,21 @@ impl Service {
             return Ok(());
         }
         let (folder, topology) = (self.folder().await?, self.topology());
-        let names = folder.store.list(folder.path("logs")).await?;
+        let mut names = folder.store.list(folder.path("logs")).await?;
+        names.extend(folder.store.list(folder.path("names")).await?);
         let groups = names.iter().filter_map(|it| it.parse().ok().map(GroupId));
-        for group in groups.filter(|it| topology.is_purged(*it)) {
+        for group in BTreeSet::from_iter(groups.filter(|it| topology.is_purged(*it))) {
             let names = folder.store.list(folder.log(group)).await?;
-            self.check_claim().await?;
-            for name in names {
-                folder.store.delete(folder.object(group, &name)).await?;
-                self.count(|it| it.deleted_objects += 1);
+            for names in names.chunks(DELETION_COUNT_MAX) {
+                self.check_claim().await?;
+                let paths = names.iter().map(|it| folder.object(group, it));
+                self.delete(&folder, paths.collect()).await?;
             }
-            folder.store.delete(folder.log(group)).await?;
+            self.check_claim().await?;
+            folder
+                .store
+                .delete(vec![folder.log(group), folder.description(group)])
+                .await?;
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use crate::threading::lock;
 const PAUSE: Duration = Duration::from_millis(500);
 /// A shorter run of failures is usual during an election.
 const FAILING_TIME_MIN: Duration = Duration::from_secs(2);
-/// A failure is forgotten if its request is not repeated for this long.
+/// A failure is forgotten if its request is not repeated for this long. Deletions wait longer, and always return.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
 const OVERDUE_TIME: Duration = Duration::from_secs(5);
 const DAMAGE_CHECK_PAUSE: Duration = Duration::from_secs(2);
@@ -40,8 +41,9 @@ pub struct Metrics {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
     Claim,
-    Log(GroupId),
+    Upload(GroupId),
     Read,
+    Sweep(GroupId),
     Purge,
     Overdue,
 }
@@ -54,13 +56,17 @@ pub(super) struct Health {
     damage: BTreeMap<GroupId, (Want, Option<String>)>,
 }
 
-struct Uncached<'a>(&'a Service, GroupId);
+struct Uncached<'a>(&'a Rc<Service>, GroupId);
 
 impl Objects for Uncached<'_> {
     type Cause = String;
 
     async fn read(&self, object: &Link, range: Range<u64>) -> Result<Bytes, String> {
-        self.0.download(self.1, object, range).await
+        self.0.download(self.1, object.name(), range).await
+    }
+
+    async fn salvage(&self, before: &Link) -> Result<Option<Link>, Error<String>> {
+        Ok(self.0.salvage(self.1, *before).await?)
     }
 }
 
@@ -76,6 +82,12 @@ impl Service {
             failures.insert(subject, (since, now, cause));
             self.count(|it| it.failures += 1);
         }
+    }
+
+    /// Drops the failed sweeps of logs that this node no longer sweeps.
+    pub(super) fn forget_sweeps(&self, is_gone: impl Fn(GroupId) -> bool) {
+        let failures = &mut self.health.borrow_mut().failures;
+        failures.retain(|it, _| !matches!(it, Subject::Sweep(group) if is_gone(*group)));
     }
 
     /// Runs a check of the claim, and notes a failure for each second that it is overdue.
@@ -111,7 +123,7 @@ impl Service {
     }
 
     /// Repeats each read that has met damage, until it succeeds or its records are trimmed. Never ends.
-    pub(super) async fn confirm_damage(&self) {
+    pub(super) async fn confirm_damage(self: &Rc<Self>) {
         loop {
             sleep(DAMAGE_CHECK_PAUSE).await;
             let suspects = self.health.borrow().damage.clone();
@@ -134,7 +146,11 @@ impl Service {
         }
     }
 
-    async fn damage_alarm(&self, tier: &Tier, want: Want) -> Result<Option<String>, String> {
+    async fn damage_alarm(
+        self: &Rc<Self>,
+        tier: &Tier,
+        want: Want,
+    ) -> Result<Option<String>, String> {
         let Some(it) = tier.archived.filter(|it| !want.is_reached(it.start, 0)) else {
             return Ok(None);
         };
@@ -163,7 +179,9 @@ impl Service {
         loop {
             sleep(PAUSE).await;
             let Health { failures, damage } = &mut *self.health.borrow_mut();
-            failures.retain(|_, (_, last, _)| last.elapsed() < FAILURE_AGE_MAX);
+            failures.retain(|it, (_, last, _)| {
+                matches!(it, Subject::Sweep(_) | Subject::Purge) || last.elapsed() < FAILURE_AGE_MAX
+            });
             let outage = failures
                 .values()
                 .find(|(first, last, _)| *last - *first >= FAILING_TIME_MIN);

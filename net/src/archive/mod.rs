@@ -3,15 +3,22 @@
 //! | file | job |
 //! | --- | --- |
 //! | `store` | the interface of a store, and the cluster's folder in it |
+//! | `probe` | checks a store before it is used, and after it has failed |
 //! | `claims` | proves that no copy of the cluster uses that folder; deletes the objects of deleted logs |
-//! | `archivers` | runs the archivers of the logs that this node leads |
-//! | `reads` | serves fetches of archived records from a cache |
+//! | `archivers` | runs the archivers and sweepers of the logs that this node leads |
+//! | `leader` | their requests to the store, and the descriptions of those logs |
+//! | `reads`, `cache` | serve fetches of archived records |
+//! | `salvage` | finds objects behind damaged ones |
 //! | `health` | alarms and metrics |
 
 mod archivers;
+mod cache;
 mod claims;
 mod health;
+mod leader;
+mod probe;
 mod reads;
+mod salvage;
 mod store;
 
 use std::cell::{Cell, RefCell};
@@ -20,15 +27,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ringwood_core::catalog::Action;
-use ringwood_core::id::ShardId;
+use ringwood_core::id::{NodeId, ShardId};
 use ringwood_core::shard::ColdRead;
 use ringwood_core::topology::{Archive, Topology};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::health::Metrics;
-use self::store::Folder;
+pub use self::leader::Description;
+pub(crate) use self::probe::probe;
+pub(crate) use self::store::Folder;
 pub use self::store::{Pending, Store, set_opener};
-pub(crate) use self::store::{check_copy, probe};
 use crate::client::ClientBuilder;
 use crate::notices::Notices;
 use crate::shards::Shards;
@@ -42,6 +50,9 @@ pub(crate) type CatalogCall = (Option<Action>, oneshot::Sender<(Archive, bool)>)
 
 /// What the thread is given.
 pub(crate) struct Setup {
+    pub(crate) me: NodeId,
+    /// See [`ArchiveUse::home`](ringwood_core::topology::ArchiveUse::home).
+    pub(crate) home: u32,
     pub(crate) shards: Shards,
     pub(crate) topology: watch::Receiver<Arc<Topology>>,
     pub(crate) catalog: mpsc::UnboundedSender<CatalogCall>,
@@ -54,9 +65,12 @@ pub(crate) struct Setup {
 struct Service {
     setup: Setup,
     folder: RefCell<Option<Rc<Folder>>>,
+    /// Held while the folder is opened.
+    opening: tokio::sync::Mutex<()>,
     /// The id of the archive to which this process has written a claim.
     claimed: Cell<Option<u64>>,
-    cache: RefCell<reads::Cache>,
+    cache: RefCell<cache::Cache>,
+    salvages: salvage::Salvages,
     health: RefCell<health::Health>,
 }
 
@@ -65,6 +79,8 @@ pub(crate) async fn run(setup: Setup, reads: mpsc::UnboundedReceiver<(ShardId, C
     let it = Rc::new(Service {
         setup,
         folder: RefCell::default(),
+        opening: <_>::default(),
+        salvages: <_>::default(),
         claimed: Cell::default(),
         cache: RefCell::default(),
         health: RefCell::default(),
@@ -84,21 +100,31 @@ impl Service {
         Arc::clone(&self.setup.topology.borrow())
     }
 
+    /// The folder as it is now: a link may have been pointed elsewhere, or credentials replaced.
     async fn folder(&self) -> Result<Rc<Folder>, String> {
-        let topology = self.topology();
-        let archive = topology
-            .archive
-            .as_ref()
-            .ok_or("the cluster has no archive")?;
-        let known = self.folder.borrow().clone();
-        if let Some(folder) =
-            known.filter(|it| (&it.location, it.id) == (&archive.location, archive.id))
-        {
-            return Ok(folder);
+        loop {
+            let (topology, known) = (self.topology(), self.folder.borrow().clone());
+            let archive = topology.archive.as_ref();
+            let Archive { location, id, .. } = archive.ok_or("the cluster has no archive")?;
+            if let Some(it) = known
+                .as_ref()
+                .filter(|it| (&it.location, it.id) == (location, *id))
+                && it.store.is_current().await
+            {
+                return Ok(Rc::clone(it));
+            }
+            let _opening = self.opening.lock().await;
+            if self.has_folder(known.as_ref()) {
+                let folder = Rc::new(Folder::open(location, *id, false, RETRY_TIME).await?);
+                self.folder.replace(Some(Rc::clone(&folder)));
+                return Ok(folder);
+            }
         }
-        let folder = Rc::new(Folder::open(&archive.location, archive.id, false, RETRY_TIME).await?);
-        self.folder.replace(Some(Rc::clone(&folder)));
-        Ok(folder)
+    }
+
+    /// Whether no other folder has been opened since this one.
+    fn has_folder(&self, folder: Option<&Rc<Folder>>) -> bool {
+        self.folder.borrow().as_ref().map(Rc::as_ptr) == folder.map(Rc::as_ptr)
     }
 
     async fn ask_catalog(&self, action: Option<Action>) -> Result<(Archive, bool), String> {

@@ -1,7 +1,7 @@
 //! Serves fetches of archived records. A fetch never waits long for the store: it starts the downloads
 //! that it needs, and its client asks again.
 
-use std::collections::BTreeMap;
+use std::cell::Cell;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,138 +12,76 @@ use ringwood_core::archive::{Chain, Error, Link, Objects, Piece, Want};
 use ringwood_core::id::{GroupId, ShardId};
 use ringwood_core::limits::FETCH_SIZE_MAX;
 use ringwood_core::shard::{ColdRead, ColdResult};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, timeout};
 
 use super::Service;
+use super::cache::{Key, LOADING_SIZE_MIN, Purpose};
 use super::health::Subject;
 use crate::event_loop::Command;
 
-/// The bytes of footers and pieces, with those that are being downloaded.
-const CACHE_SIZE_MAX: u64 = 96 << 20;
-/// What an entry counts at least. That also bounds the requests in flight.
-const ENTRY_SIZE_MIN: u64 = 128 << 10;
-/// No download starts while this many bytes wait for their reader, and no read-ahead beyond half of it.
-const UNREAD_SIZE_MAX: u64 = 64 << 20;
-/// After this time, that reader has probably gone.
-const UNREAD_AGE_MAX: Duration = Duration::from_secs(2);
-/// A failed or damaged download is repeated after this time.
-const FAILURE_AGE_MAX: Duration = Duration::from_millis(500);
-/// Read-ahead asks for about this much at a time, because a store's cost is mostly per request.
-const REQUEST_SIZE: u64 = 8 << 20;
-/// It starts no request beyond these bytes and requests.
-const READ_AHEAD_SIZE: u64 = 16 << 20;
-const READ_AHEAD_COUNT: usize = 8;
+/// Read-ahead covers this many seconds at the reader's rate, up to these bytes and requests.
+const READ_AHEAD_SECONDS: u64 = 2;
+const READ_AHEAD_SIZE_MAX: u64 = 32 << 20;
+const READ_AHEAD_COUNT_MAX: usize = 16;
+/// It is divided into about this many requests, because a store's cost is mostly per request.
+const REQUEST_COUNT: u64 = 4;
 /// A Kafka listener holds a slot for the fetch meanwhile, which other consumers need.
 const WAIT_MAX: Duration = Duration::from_millis(5);
 
-/// When a download ended, and its bytes unless it failed.
-type Download = watch::Receiver<Option<(Instant, Option<Bytes>)>>;
-
-/// By the id of the object, and the position in it.
-#[derive(Default)]
-pub(super) struct Cache(BTreeMap<(u64, u64), Entry>);
-
-struct Entry {
-    download: Download,
-    size: u64,
-    is_read: bool,
-    used_at: Instant,
-}
-
 /// A log's objects, through the cache.
-struct Cached<'a>(&'a Rc<Service>, GroupId);
-
-impl Entry {
-    fn is_older(&self, age: Duration) -> bool {
-        (self.download.borrow().as_ref()).is_some_and(|(at, _)| at.elapsed() > age)
-    }
-
-    fn awaits_reader(&self) -> bool {
-        !self.is_read && !self.is_older(UNREAD_AGE_MAX)
-    }
-}
-
-impl Cache {
-    /// Returns false if too many bytes wait for their readers.
-    fn make_room(&mut self, size: u64, unread_max: u64) -> bool {
-        let unread = self.0.values().filter(|it| it.awaits_reader());
-        if unread.map(|it| it.size).sum::<u64>() >= unread_max {
-            return false;
-        }
-        while self.0.values().map(|it| it.size).sum::<u64>() + size > CACHE_SIZE_MAX {
-            let done = self.0.iter().filter(|(_, it)| !it.awaits_reader());
-            let Some((&key, _)) = done.min_by_key(|(_, it)| it.used_at) else {
-                return false;
-            };
-            self.0.remove(&key);
-        }
-        true
-    }
-
-    /// Lets an object be downloaded again.
-    fn on_failure(&mut self, object: &Link) {
-        (self.0).retain(|(id, _), it| *id != object.id || !it.is_older(FAILURE_AGE_MAX));
-    }
+struct Cached<'a> {
+    service: &'a Rc<Service>,
+    group: GroupId,
+    purpose: Cell<Purpose>,
+    /// The entry that was read last, and the address at which its bytes end.
+    last: Cell<(Key, usize)>,
 }
 
 impl Cached<'_> {
     /// Downloads adjacent ranges in one request, from the first that the cache lacks to the next that it has.
-    fn start(
-        &self,
-        object: Link,
-        ranges: impl Iterator<Item = Range<u64>>,
-        unread_max: u64,
-    ) -> Option<()> {
-        let mut cache = self.0.cache.borrow_mut();
-        let is_known = |it: &Range<u64>| cache.0.contains_key(&(object.id, it.start));
-        let ranges = Vec::from_iter(ranges.skip_while(is_known).take_while(|it| !is_known(it)));
-        let Some(all) =
-            (ranges.first().zip(ranges.last())).map(|(first, last)| first.start..last.end)
-        else {
+    fn start(&self, object: Link, ranges: impl Iterator<Item = Range<u64>>) -> Option<()> {
+        let mut cache = self.service.cache.borrow_mut();
+        let parts = ranges.map(|it| ((object.id, it.start), it.end - it.start));
+        let is_known = |it: &(Key, u64)| cache.get(it.0).is_some();
+        let parts = Vec::from_iter(parts.skip_while(is_known).take_while(|it| !is_known(it)));
+        let Some(&((_, start), _)) = parts.first() else {
             return Some(());
         };
-        let size_of = |it: &Range<u64>| ENTRY_SIZE_MIN.max(it.end - it.start);
-        (cache.make_room(ranges.iter().map(size_of).sum(), unread_max)).then_some(())?;
-        let (mut parts, service, group) = (Vec::new(), Rc::clone(self.0), self.1);
-        for range in ranges {
-            let (done, download) = watch::channel(None);
-            let entry = Entry {
-                download,
-                size: size_of(&range),
-                is_read: false,
-                used_at: Instant::now(),
-            };
-            cache.0.insert((object.id, range.start), entry);
-            parts.push(((range.end - range.start) as usize, done));
-        }
+        let senders = cache.add(Instant::now(), self.group, &parts, self.purpose.get())?;
+        let (service, group) = (Rc::clone(self.service), self.group);
         spawn_local(async move {
-            let mut result = service.download(group, &object, all).await;
+            let all = start..start + parts.iter().map(|it| it.1).sum::<u64>();
+            let mut result = service.download(group, object.name(), all).await;
             service.note(Subject::Read, result.as_ref().err().cloned());
-            for (size, done) in parts {
+            for ((_, size), done) in parts.into_iter().zip(senders) {
                 // A copy, so that each entry frees its own memory.
                 let part = (result.as_mut().ok())
-                    .map(|it| it.split_to(size.min(it.len())).to_vec().into());
+                    .map(|it| it.split_to(it.len().min(size as usize)).to_vec().into());
                 done.send_replace(Some((Instant::now(), part)));
             }
         });
         Some(())
     }
 
-    async fn read_ahead(&self, chain: &Chain<'_, Self>, mut want: Want) -> Option<()> {
+    async fn read_ahead(&self, chain: &Chain<'_, Self>, mut want: Want, rate: u64) -> Option<()> {
+        let size_max = READ_AHEAD_SIZE_MAX.min(READ_AHEAD_SECONDS * rate);
+        let request_size = (size_max / REQUEST_COUNT).next_power_of_two();
         let (mut size, mut count) = (0, 0);
-        loop {
+        self.purpose.set(Purpose::ReadAhead);
+        while size < size_max {
             let (link, pieces) = chain.locate(want).await.ok()??;
-            let request = |it: &Piece| it.range().start / REQUEST_SIZE;
+            let request = |it: &Piece| it.range().start / request_size;
             for run in pieces.chunk_by(|a, b| request(a) == request(b)) {
-                (size < READ_AHEAD_SIZE && count <= READ_AHEAD_COUNT).then_some(())?;
-                self.start(link, run.iter().map(Piece::range), UNREAD_SIZE_MAX / 2)?;
-                size += run[run.len() - 1].range().end - run[0].range().start;
+                (size < size_max && count <= READ_AHEAD_COUNT_MAX).then_some(())?;
+                self.start(link, run.iter().map(Piece::range))?;
+                size += LOADING_SIZE_MIN.max(run[run.len() - 1].range().end - run[0].range().start);
                 count += 1;
             }
             want = Want::Offset(link.end);
         }
+        None
     }
 }
 
@@ -151,19 +89,34 @@ impl Objects for Cached<'_> {
     type Cause = ();
 
     async fn read(&self, object: &Link, range: Range<u64>) -> Result<Bytes, ()> {
-        let key = (object.id, range.start);
-        self.start(*object, std::iter::once(range), UNREAD_SIZE_MAX)
-            .ok_or(())?;
-        let mut download = self.0.cache.borrow().0[&key].download.clone();
+        let (key, cache) = ((object.id, range.start), &self.service.cache);
+        self.start(*object, std::iter::once(range)).ok_or(())?;
+        let mut download = cache.borrow().get(key).ok_or(())?;
         let done = download
             .wait_for(Option::is_some)
             .await
             .map_err(drop)?
             .clone();
-        let mut cache = self.0.cache.borrow_mut();
-        (cache.0.entry(key)).and_modify(|it| (it.is_read, it.used_at) = (true, Instant::now()));
-        done.and_then(|(_, bytes)| bytes)
-            .ok_or_else(|| cache.on_failure(object))
+        let Some((_, Some(bytes))) = done else {
+            cache.borrow_mut().on_failure(Instant::now(), object.id);
+            return Err(());
+        };
+        cache.borrow_mut().on_read(Instant::now(), key);
+        self.last.set((key, bytes.as_ptr_range().end.addr()));
+        Ok(bytes)
+    }
+
+    async fn salvage(&self, before: &Link) -> Result<Option<Link>, Error<()>> {
+        // The damaged footer is read again after a while, because it may have been put back.
+        self.service
+            .cache
+            .borrow_mut()
+            .on_failure(Instant::now(), before.id);
+        Ok(self
+            .service
+            .salvage(self.group, *before)
+            .await
+            .map_err(drop)?)
     }
 }
 
@@ -172,13 +125,13 @@ impl Service {
     pub(super) async fn download(
         &self,
         group: GroupId,
-        object: &Link,
+        name: String,
         range: Range<u64>,
     ) -> Result<Bytes, String> {
         let (folder, size) = (self.folder().await?, range.end - range.start);
         let bytes = folder
             .store
-            .read(folder.object(group, &object.name()), range)
+            .read(folder.object(group, &name), range)
             .await?;
         self.count(|it| {
             it.downloads += 1;
@@ -205,13 +158,27 @@ impl Service {
     }
 
     async fn read(self: &Rc<Self>, read: &ColdRead) -> ColdResult {
-        let objects = Cached(self, read.group);
+        // A search asks for single blocks.
+        let purpose = if read.size_max > 1 {
+            Purpose::Fetch
+        } else {
+            Purpose::Search
+        };
+        let objects = Cached {
+            service: self,
+            group: read.group,
+            purpose: purpose.into(),
+            last: Cell::default(),
+        };
         let chain = Chain::new(&objects, read.archived.head, read.archived.start);
         match timeout(WAIT_MAX, chain.read(read.want, read.size_max)).await {
             Ok(Ok(blocks)) => {
-                // A search asks for single blocks.
-                if read.size_max > 1 {
-                    objects.read_ahead(&chain, read.want).now_or_never();
+                if purpose == Purpose::Fetch && !blocks.is_empty() {
+                    let (now, (piece, end)) = (Instant::now(), objects.last.get());
+                    let rate = self.cache.borrow().rate(now, read.group);
+                    let is_finished = blocks.as_ptr_range().end.addr() == end;
+                    self.cache.borrow_mut().on_fetch(now, piece, is_finished);
+                    objects.read_ahead(&chain, read.want, rate).now_or_never();
                 }
                 // A small reply must not keep its whole piece in memory.
                 let is_small = blocks.len() < FETCH_SIZE_MAX as usize / 2;
@@ -222,7 +189,9 @@ impl Service {
                 })
             }
             Ok(Err(Error::Damaged(object))) => {
-                self.cache.borrow_mut().on_failure(&object);
+                self.cache
+                    .borrow_mut()
+                    .on_failure(Instant::now(), object.id);
                 self.suspect(read.group, read.want);
                 ColdResult::Damaged
             }

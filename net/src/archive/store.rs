@@ -1,21 +1,14 @@
 //! A store of objects, and a cluster's folder in it. The binary implements the store, so that programs
 //! which embed a node need no HTTP client.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use ringwood_core::id::{GroupId, NodeId};
+use ringwood_core::id::GroupId;
 use ringwood_core::topology::Claim;
-
-/// The retries of a probe's request, and the whole probe. Another node waits two seconds for it.
-const PROBE_RETRY_TIME: Duration = Duration::from_millis(800);
-const PROBE_TIMEOUT: Duration = Duration::from_millis(1800);
-const LISTING_COUNT_MAX: usize = 64;
 
 /// A request. Its error is a message for the operator.
 pub type Pending<'a, T> = LocalBoxFuture<'a, Result<T, String>>;
@@ -35,8 +28,11 @@ pub trait Store {
     /// The names of a folder's objects and folders.
     fn list(&self, folder: String) -> Pending<'_, Vec<String>>;
 
-    /// Deletes an object or an empty folder, if it exists.
-    fn delete(&self, name: String) -> Pending<'_, ()>;
+    /// Deletes those of the objects and empty folders that exist.
+    fn delete(&self, names: Vec<String>) -> Pending<'_, ()>;
+
+    /// False if opening it again would give another directory or other credentials.
+    fn is_current(&self) -> LocalBoxFuture<'_, bool>;
 }
 
 /// Lets all nodes of this process use an archive.
@@ -44,7 +40,7 @@ pub fn set_opener(opener: Opener) {
     let _ = OPENER.set(opener);
 }
 
-pub(super) struct Folder {
+pub(crate) struct Folder {
     pub(super) location: String,
     pub(super) id: u64,
     pub(super) store: Box<dyn Store>,
@@ -79,6 +75,11 @@ impl Folder {
         format!("{}/{name}", self.log(group))
     }
 
+    /// The object that has a log's [`Description`](super::Description).
+    pub(super) fn description(&self, group: GroupId) -> String {
+        self.path(format_args!("names/{}", group.0))
+    }
+
     pub(super) fn claim(&self, claim: Claim) -> String {
         self.path(format_args!("claims/{claim}"))
     }
@@ -87,11 +88,27 @@ impl Folder {
         self.store.put(self.claim(claim), b"\n".to_vec()).await
     }
 
-    /// The newest claim and the others. Without any, this is not the archive, or it is not mounted.
-    pub(super) async fn claims(&self) -> Result<(Claim, Vec<Claim>), String> {
+    /// While this object exists, no copy of the cluster deletes records.
+    pub(super) fn dispute(&self) -> String {
+        self.path("claims/disputed")
+    }
+
+    /// A read is cheaper than a listing, and does not lag.
+    pub(super) async fn has(&self, name: String) -> Result<bool, String> {
+        Ok(!self.store.read(name, 0..1).await?.is_empty())
+    }
+
+    /// In ascending order.
+    pub(super) async fn list_claims(&self) -> Result<Vec<Claim>, String> {
         let names = self.store.list(self.path("claims")).await?;
         let mut claims = Vec::from_iter(names.iter().filter_map(|it| Claim::parse(it)));
         claims.sort_unstable();
+        Ok(claims)
+    }
+
+    /// The newest claim and the others. Without any, this is not the archive, or it is not mounted.
+    pub(super) async fn claims(&self) -> Result<(Claim, Vec<Claim>), String> {
+        let mut claims = self.list_claims().await?;
         let newest = claims.pop().ok_or_else(|| {
             format!(
                 "{}/{} is missing; all nodes must share that storage",
@@ -101,57 +118,4 @@ impl Folder {
         });
         Ok((newest?, claims))
     }
-}
-
-/// Checks that this node finds the cluster's folder, and may write, read and delete there.
-pub(crate) async fn probe(
-    location: &str,
-    id: u64,
-    creates: bool,
-    me: NodeId,
-) -> Result<(), String> {
-    let probe = async {
-        let folder = Folder::open(location, id, creates, PROBE_RETRY_TIME).await?;
-        if creates {
-            return folder.put_claim(Claim::default()).await;
-        }
-        folder.claims().await?;
-        let name = folder.path(format_args!("probe-{}", me.0));
-        folder.store.put(name.clone(), vec![0]).await?;
-        folder.store.read(name.clone(), 0..1).await?;
-        folder.store.delete(name).await
-    };
-    let result = tokio::time::timeout(PROBE_TIMEOUT, probe).await;
-    result.unwrap_or_else(|_| Err(format!("{location} did not answer in time")))
-}
-
-/// Checks that a new location has all objects of the old one. An old one that has gone is no obstacle.
-pub(crate) async fn check_copy(old: &str, new: &str, id: u64) -> Result<(), String> {
-    let open = |location| Folder::open(location, id, false, PROBE_RETRY_TIME);
-    let list = async {
-        let old = open(old).await?;
-        Ok::<_, String>((old.store.list(old.path("logs")).await?, old))
-    };
-    let Ok(Ok((logs, old))) = tokio::time::timeout(PROBE_TIMEOUT, list).await else {
-        return Ok(());
-    };
-    let (old, new) = (&old, &open(new).await?);
-    let check = |log: String| async move {
-        let path = old.path(format_args!("logs/{log}"));
-        let copied = BTreeSet::from_iter(new.store.list(path.clone()).await?);
-        let names = old.store.list(path.clone()).await?;
-        // An unfinished write has '#' in its name.
-        match names
-            .iter()
-            .find(|it| !it.contains('#') && !copied.contains(*it))
-        {
-            Some(name) => Err(format!("{} lacks {path}/{name}", new.location)),
-            None => Ok(()),
-        }
-    };
-    stream::iter(logs)
-        .map(check)
-        .buffer_unordered(LISTING_COUNT_MAX)
-        .try_collect()
-        .await
 }

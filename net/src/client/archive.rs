@@ -42,8 +42,12 @@ impl Client {
                     return Ok(());
                 }
                 if let Some(mut fragments) = Fragments::of(block) {
-                    let mut replies =
-                        std::pin::pin!(self.read_fragments(log, &fragments, ReadMode::Committed));
+                    let mut replies = std::pin::pin!(self.read_fragments(
+                        log,
+                        &fragments,
+                        ReadMode::Committed,
+                        false
+                    ));
                     while let Some(reply) = replies.try_next().await? {
                         object.push(&fragments.check(&reply).map_err(FetchError::BadBlocks)?);
                     }

@@ -1,28 +1,76 @@
-//! Starts the thread of tiered storage, lets it use the catalog, and checks a new archive.
+//! Starts the thread of tiered storage, lets it use the catalog, and reports this node's use of the archive.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
+use ringwood_core::catalog::Action;
 use ringwood_core::catalog::call::Local;
-use ringwood_core::catalog::{Check, Refusal};
+use ringwood_core::frame::sum::crc32c;
+use ringwood_core::topology::{Archive, Level};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{Control, TIMEOUT};
 use crate::archive::{self, Setup};
 use crate::client::loopback;
 use crate::clock;
-use crate::threading::TaskThread;
+use crate::threading::{TaskThread, lock};
+
+const REPORT_PAUSE: Duration = Duration::from_millis(100);
+/// While the store fails, the pause between its probes doubles from the first to the second.
+const PROBE_PAUSE_MIN: Duration = Duration::from_secs(1);
+const PROBE_PAUSE_MAX: Duration = Duration::from_secs(32);
+
+/// See [`ArchiveUse::home`](ringwood_core::topology::ArchiveUse::home). No tool copies an inode's number or birth time.
+fn home_of(dir: &Path, address: &str) -> std::io::Result<u32> {
+    let dir = dir.metadata()?;
+    let born = dir
+        .created()
+        .ok()
+        .and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
+    let host = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
+    let (inode, born, host) = (dir.ino(), born.unwrap_or_default().as_nanos(), host.trim());
+    Ok(crc32c(
+        format!("{inode} {born} {host} {address}").as_bytes(),
+    ))
+}
 
 impl Control {
     /// Never ends.
     pub(super) async fn archive(&self) {
         let mut topology = self.shared.published.subscribe();
-        let _ = topology.wait_for(|it| it.archive.is_some()).await.map(drop);
+        let known =
+            topology.wait_for(|it| it.archive.is_some() && it.nodes.contains_key(&self.me()));
+        let address = known
+            .await
+            .map(|it| it.nodes[&self.me()].address.clone())
+            .unwrap_or_default();
+        let home = loop {
+            let address = address.clone();
+            match self
+                .on_disk(move |dir, _| home_of(dir, &address).map_err(|it| it.to_string()))
+                .await
+            {
+                Ok(home) => break home,
+                Err(_) => sleep(TIMEOUT).await,
+            }
+        };
+        tokio::join!(
+            self.serve_archive_thread(home),
+            self.report_archive_use(home)
+        );
+    }
+
+    async fn serve_archive_thread(&self, home: u32) {
         let (catalog, mut calls) = mpsc::unbounded_channel();
         let _thread = loop {
             let setup = Setup {
+                me: self.me(),
+                home,
                 shards: self.setup.shards.clone(),
-                topology: topology.clone(),
+                topology: self.shared.published.subscribe(),
                 catalog: catalog.clone(),
                 client: loopback::own_client(self.setup.listening, &self.setup.security),
                 notices: self.setup.notices.clone(),
@@ -56,38 +104,62 @@ impl Control {
         }
     }
 
-    /// Creates the cluster's folder at a location unless it should be there, and has every node use it.
-    pub(super) async fn probe_archive(&self, location: &str, new_id: u64) -> Result<(), Refusal> {
-        let id = self.catalog().archive_id(location, new_id)?;
-        let refusal = |node, cause: &str| {
-            let reason = format!(
-                "node {} cannot use the archive: {cause}",
-                self.published().name_of(node)
-            );
-            let fix = "start all nodes, and give each the same directory, or the AWS_* variables for the bucket";
-            Refusal::new(Check::Unreachable, reason, fix)
-        };
-        if id == new_id {
-            let created = archive::probe(location, id, true, self.me()).await;
-            created.map_err(|cause| refusal(self.me(), &cause))?;
-        }
-        let request = Local::ProbeArchive(location.into(), id);
-        for (node, answer) in self
-            .ask_all::<Option<String>>(self.all_nodes(), request)
-            .await
-        {
-            match answer {
-                Ok((_, None)) => {}
-                Ok((_, Some(cause))) => return Err(refusal(node, &cause)),
-                Err(_) => return Err(refusal(node, "the node does not answer")),
+    async fn report_archive_use(&self, home: u32) {
+        let (node, mut pause, mut due) = (self.me(), PROBE_PAUSE_MIN, Instant::now());
+        loop {
+            sleep(REPORT_PAUSE).await;
+            let topology = self.published();
+            let Some(archive) = topology
+                .archive
+                .as_ref()
+                .filter(|_| topology.level >= Level::V4)
+            else {
+                continue;
+            };
+            let mut is_cut_off = archive.is_cut_off(node);
+            if !is_cut_off && !lock(&self.shared.archive_metrics).is_failing {
+                (pause, due) = (PROBE_PAUSE_MIN, Instant::now());
+            } else if Instant::now() >= due && archive.confirms(node, home) {
+                is_cut_off = self.is_cut_off(archive).await;
+                (pause, due) = (PROBE_PAUSE_MAX.min(2 * pause), Instant::now() + pause);
+            }
+            let needs_report = |it: &Archive| it.needs_report(node, home, is_cut_off);
+            if self
+                .catalog()
+                .topology()
+                .archive
+                .as_ref()
+                .is_some_and(needs_report)
+            {
+                let action = Action::UseArchive {
+                    node,
+                    home,
+                    is_cut_off,
+                };
+                if self.propose(clock::random_u64(), action).await.is_err() {
+                    sleep(TIMEOUT).await;
+                }
             }
         }
-        let old = self.catalog().topology().archive.clone();
-        let Some(old) = old.filter(|it| it.id == id && it.location != location) else {
-            return Ok(());
-        };
-        let fix = format!("copy all contents of {} first", old.location);
-        let copied = archive::check_copy(&old.location, location, id).await;
-        copied.map_err(|reason| Refusal::new(Check::Conflict, reason, fix))
+    }
+
+    /// An outage for all nodes cuts off none, because no other leader would do better.
+    async fn is_cut_off(&self, archive: &Archive) -> bool {
+        let (location, me) = (&archive.location, self.me());
+        let newest = archive::probe(location, archive.id, me).await;
+        if newest.is_ok_and(|it| !archive.has_outgrown(it)) {
+            return false;
+        } else if archive.is_cut_off(me) {
+            return true;
+        }
+        let others = self
+            .all_nodes()
+            .into_iter()
+            .filter(|it| *it != me && !archive.is_cut_off(*it));
+        let request = Local::ProbeArchive(location.clone(), archive.id);
+        let answers = self
+            .ask_all::<Option<String>>(others.collect(), request)
+            .await;
+        answers.values().any(|it| matches!(it, Ok((_, None))))
     }
 }

@@ -11,13 +11,15 @@
 //! | `propose` | commits an entry and waits for its result |
 //! | `writes` | executes clients' changes, lease commands and upgrades |
 //! | `lead` | what only the catalog's leader does: snapshots, lease expiry, replacing dead nodes |
-//! | `archive` | starts the thread of tiered storage |
+//! | `archive` | starts the thread of tiered storage, and reports its state |
+//! | `archive_checks` | checks a store before the archive is changed |
 //! | `clean` | starts the thread that compacts logs |
 //! | `clocks` | the peers' clocks, for threads that let something expire |
 //! | `requests`, `survey`, `disks` | answers clients, and asks other nodes how they are |
 
 mod access;
 mod archive;
+mod archive_checks;
 mod clean;
 mod clocks;
 mod disks;

@@ -307,7 +307,7 @@ impl Control {
             Local::BalanceLeaders => self.setup.shards.rebalance(),
             Local::ProbeArchive(location, id) => {
                 return Ok(encode(
-                    &archive::probe(&location, id, false, self.me()).await.err(),
+                    &archive::probe(&location, id, self.me()).await.err(),
                 ));
             }
             Local::Import(request) => {

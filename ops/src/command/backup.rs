@@ -17,6 +17,7 @@ use ringwood_net::node::restore::{Restore, Source};
 use ringwood_net::{Client, Layout, StartError, VoterAddress};
 use ringwood_ops::backup::create::{Options, create};
 use ringwood_ops::backup::exclude::Excluded;
+use ringwood_ops::backup::from_archive::{self, Wanted};
 use ringwood_ops::backup::import;
 use ringwood_ops::backup::manifest::{Manifest, show_time};
 use ringwood_ops::backup::read::{Backup, blocks};
@@ -98,6 +99,9 @@ enum Subcommand {
         /// Its name in the cluster, which must be free [default: the same]
         #[arg(long = "as", value_name = "NAME", value_parser = parse_log_name)]
         new_name: Option<String>,
+        /// The location is the archive of a lost cluster; --id then chooses among several clusters' folders
+        #[arg(long)]
+        from_archive: bool,
         #[command(flatten)]
         flags: Unasked,
     },
@@ -147,6 +151,34 @@ impl Choice {
         let store = Store::open(&self.location, false, timeout(global)).await?;
         Backup::open(store, self.id.as_deref()).await
     }
+
+    async fn open_archive(
+        &self,
+        name: &str,
+        warnings: &mut Vec<String>,
+        global: &Global,
+    ) -> Result<Backup, Failure> {
+        let catalog = connect(global)
+            .await?
+            .catalog()
+            .await
+            .map_err(connect::catalog_failure)?;
+        let wanted = Wanted {
+            name,
+            folder: self.id.as_deref(),
+            own_folder: catalog
+                .topology()
+                .archive
+                .as_ref()
+                .map(|it| format!("{:016x}", it.id)),
+        };
+        let root = Store::open(&self.location, false, timeout(global)).await?;
+        let open = async |folder: &str| {
+            let location = format!("{}/{folder}", self.location.trim_end_matches('/'));
+            Store::open(&location, false, timeout(global)).await
+        };
+        from_archive::open(&root, open, &wanted, warnings).await
+    }
 }
 
 fn timeout(global: &Global) -> Duration {
@@ -190,10 +222,17 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             backup,
             name,
             new_name,
+            from_archive,
             flags,
         } => {
+            let mut warnings = Vec::new();
+            let backup = match from_archive {
+                true => backup.open_archive(&name, &mut warnings, global).await?,
+                false => backup.open(global).await?,
+            };
             restore_log(
                 &backup,
+                warnings,
                 &name,
                 new_name.as_ref().unwrap_or(&name),
                 flags,
@@ -230,15 +269,16 @@ async fn verify(backup: &Backup, global: &Global) -> Result<Exit, Failure> {
 }
 
 async fn restore_log(
-    choice: &Choice,
+    backup: &Backup,
+    mut warnings: Vec<String>,
     name: &str,
     new_name: &str,
     flags: Unasked,
     global: &Global,
 ) -> Result<Exit, Failure> {
-    let (backup, mut warnings) = (choice.open(global).await?, Vec::new());
-    let mut targets = import::select(&backup, name, new_name)?;
+    let mut targets = import::select(backup, name, new_name)?;
     if flags.dry_run {
+        warn(&warnings);
         let client = connect(global).await?;
         let step = |it: &import::Target<'_>| {
             let (name, copy) = (&it.name, &backup.manifest.logs[&it.group]);
@@ -254,15 +294,10 @@ async fn restore_log(
         };
         return print_steps(global, &Vec::from_iter(targets.iter().map(step)));
     }
-    let size = import::restore(
-        &connect(global).await?,
-        &backup,
-        &mut targets,
-        &mut warnings,
-    )
-    .await?;
+    let size =
+        import::restore(&connect(global).await?, backup, &mut targets, &mut warnings).await?;
     warn(&warnings);
-    let id = backup.manifest.name();
+    let id = backup.id();
     let logs = targets.iter().map(
         |it| json!({ "name": it.name, "end_offset": Wide(backup.manifest.logs[&it.group].end) }),
     );
@@ -271,7 +306,8 @@ async fn restore_log(
         global,
         &document,
         &format!(
-            "restored {new_name} from backup {id}: {} copied\n",
+            "restored {new_name} from {}: {} copied\n",
+            backup.title(),
             show(size)
         ),
     )

@@ -1,5 +1,7 @@
 //! Tiered storage, in a directory and in an S3 server. `kafka::transactions::tiering` has Kafka's clients.
 
+mod administration;
+
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -41,6 +43,18 @@ impl Drop for Outage {
         _ = rustix::fs::renameat_with(rustix::fs::CWD, &away, rustix::fs::CWD, &self.0, flags);
         _ = std::fs::remove_file(away);
     }
+}
+
+/// Points a link at a directory, in one step.
+pub(crate) fn point(link: &Path, target: &Path) {
+    let new = link.with_extension("new");
+    std::fs::create_dir_all(target).unwrap();
+    std::os::unix::fs::symlink(target, &new).unwrap();
+    std::fs::rename(new, link).unwrap();
+}
+
+fn copy(from: &Path, to: &Path) {
+    succeed(command("cp", "-a").arg(from).arg(to), "");
 }
 
 #[track_caller]
@@ -235,12 +249,7 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
     fleet.binary = current().into();
 
     fleet.kill("n1");
-    succeed(
-        command("cp", "-a")
-            .arg(fleet.dir("n1"))
-            .arg(fleet.dir("copy")),
-        "",
-    );
+    copy(&fleet.dir("n1"), &fleet.dir("copy"));
     let middle = &objects(&archive, ".")[1];
     archive.change(middle, &|bytes| bytes[99] ^= 1);
     fleet.serve("n1", &format!("--http {http}"));
@@ -285,7 +294,7 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
     // The archive moves only to a whole copy.
     fleet.run("log alter a --tier=off");
     let (moved, last) = (fleet.dir("moved"), objects(&archive, ".").remove(2));
-    succeed(command("cp", "-a").arg(&archive).arg(&moved), "");
+    copy(&archive, &moved);
     std::fs::remove_file(moved.join(&last)).unwrap();
     let set = format!("cluster set --archive {}", moved.url());
     await_failure(&fleet, &set, "moved lacks");

@@ -170,6 +170,7 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         | Change::ThrottleMoves(_)
         | Change::SetArchive(..)
         | Change::TakeOverArchive
+        | Change::AbandonArchive(..)
         | Change::Cancel(_)
         | Change::Upgrade
         | Change::Register { .. }

@@ -202,6 +202,21 @@ impl Planner<'_> {
         }
     }
 
+    pub(super) fn abandon_archive(&mut self, location: &str, id: u64) -> Result<Edit, Refusal> {
+        let old = self.catalog.abandoned_archive(location)?;
+        let folder = format!("{}/{:016x}", old.location, old.id);
+        self.plan.summary = format!("abandon the archive at {folder}");
+        self.step(format!(
+            "check that every node can write, read and delete in a new folder of {location}"
+        ));
+        self.step("start each tiered log at its first record on the disks, and archive it again from there");
+        self.plan.warnings.push(format!(
+            "the logs lose the records that are only in {folder}; nothing is deleted there"
+        ));
+        let location = location.to_owned();
+        Ok(Edit::AbandonArchive { location, id })
+    }
+
     /// `None` takes over the present archive.
     pub(super) fn set_archive(&mut self, new: Option<(&str, u64)>) -> Result<Edit, Refusal> {
         let (location, id) = match new {

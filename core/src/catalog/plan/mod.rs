@@ -91,6 +91,7 @@ impl Catalog {
             Change::ThrottleMoves(limit) => planner.throttle_moves(*limit),
             Change::SetArchive(location, id) => planner.set_archive(Some((location, *id))),
             Change::TakeOverArchive => planner.set_archive(None),
+            Change::AbandonArchive(location, id) => planner.abandon_archive(location, *id),
             Change::Cancel(id) => planner.cancel(*id),
             Change::Grant { user, grants } => planner.grant(user, grants),
             Change::Revoke { user, grants } => planner.revoke(user, grants),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct Link {
     /// Counts the log's objects.
     pub number: u64,
-    /// In a tier, the catalog's era. In a backup, the run that wrote it.
+    /// In a tier, the archive's generation and the catalog's era, with 32 bits each. In a backup, the run that wrote it.
     pub origin: u64,
     /// Random, so that no two attempts have the same name.
     pub id: u64,
@@ -44,6 +44,11 @@ pub struct Archived {
 }
 
 impl Link {
+    /// The [generation](crate::topology::Archive::generation) of a tier's object.
+    pub(crate) fn generation(&self) -> u32 {
+        (self.origin >> 32) as u32
+    }
+
     /// The position of the next object.
     #[must_use]
     pub fn next_position(&self) -> u64 {

@@ -269,7 +269,7 @@ mod tests {
         let archived = Archived::decode(&mut &golden[..]).unwrap();
         let it = archived.head.last;
         assert_eq!((archived.start, it.number, it.end, it.size), (1, 3, 7, 11));
-        let change = Change::Archived(archived.into());
+        let change = Change::Archived(Some(archived.into()));
         assert_eq!(change.payload(), [&[6], &golden[..]].concat());
         let mut producers = Producers::default();
         producers.note_change(Index(8), change);

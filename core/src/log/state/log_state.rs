@@ -65,7 +65,8 @@ pub(crate) enum Change {
     Transaction(Box<Step>),
     /// From the header of a stub's or a fragment's block: its last offset and time mark.
     Large(Offset, u32),
-    Archived(Arc<Archived>),
+    /// `None` abandons the objects, so that the log starts with its records on the disks.
+    Archived(Option<Arc<Archived>>),
 }
 
 impl LogState {
@@ -74,7 +75,7 @@ impl LogState {
             Change::Members(members) => self.members = Some(Arc::clone(members)),
             Change::Fence(token) => self.fence = self.fence.max(*token),
             Change::Time(mark) => self.time = self.time.max(*mark),
-            Change::Archived(it) => self.archived = Some(Arc::clone(it)),
+            Change::Archived(it) => self.archived.clone_from(it),
             Change::EndEpoch { .. } => {}
             Change::Large(offset, mark) => {
                 self.large_end = Offset(offset.0.saturating_add(1));
@@ -167,7 +168,8 @@ impl Change {
                 term: header.term,
                 end: header.first_offset,
             },
-            TAG_ARCHIVED => Self::Archived(Archived::decode(&mut bytes)?.into()),
+            TAG_ARCHIVED if bytes.is_empty() => Self::Archived(None),
+            TAG_ARCHIVED => Self::Archived(Some(Archived::decode(&mut bytes)?.into())),
             TAG_TICKET => Step::Ticket(Ticket::decode(&mut bytes)?).into(),
             TAG_BEGIN => {
                 let ticket = Ticket::decode(&mut bytes)?;
@@ -211,7 +213,7 @@ impl Change {
             },
             Self::Archived(archived) => {
                 out.put_u8(TAG_ARCHIVED);
-                archived.encode(&mut out);
+                archived.iter().for_each(|it| it.encode(&mut out));
             }
             Self::Time(_) | Self::Large(..) => unreachable!("it is in block headers"),
         }

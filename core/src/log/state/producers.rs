@@ -105,16 +105,15 @@ impl Producers {
 
     /// The archived objects as of `commit`.
     pub(crate) fn archived(&self, commit: Index) -> Option<&Archived> {
-        let latest = self.state().archived.as_deref()?;
         let mut uncommitted = self.changes.iter().rev().take_while(|(at, _)| *at > commit);
         if !uncommitted.any(|(_, it)| matches!(it, Change::Archived(_))) {
-            return Some(latest);
+            return self.state().archived.as_deref();
         }
         let changed = self.changes.iter().rev().find_map(|(at, it)| match it {
-            Change::Archived(archived) if *at <= commit => Some(&**archived),
+            Change::Archived(archived) if *at <= commit => Some(archived),
             _ => None,
         });
-        changed.or(self.base.state.archived.as_deref())
+        changed.unwrap_or(&self.base.state.archived).as_deref()
     }
 
     /// The transactions as of `commit`, where the log ends at `end`. It undoes the later markers. A

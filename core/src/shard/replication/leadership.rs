@@ -1,4 +1,5 @@
-//! Leadership transfers: for balance, from a drained, full or overrun node, on request, and at shutdown.
+//! Leadership transfers: for balance, from a drained, full or overrun node, from one that is cut off from
+//! the archive, on request, and at shutdown.
 
 use super::Replication;
 use super::balance::{LAG_SIZE_MAX, LogView, may_lead};
@@ -38,16 +39,20 @@ impl Replication<'_> {
         {
             return;
         }
-        let logs = self.replicas.groups.iter().map(|group| LogView {
-            group: group.id(),
-            voters: group.raft().voters(),
-            assigned: &group.log().assigned,
-            term: group.raft().term(),
-            leader: group.raft().leader(),
-            is_transferring: group.is_transferring(),
-            is_balanced: group.log().is_balanced(),
-        });
+        let logs = || {
+            self.replicas.groups.iter().map(|group| LogView {
+                group: group.id(),
+                voters: group.raft().voters(),
+                assigned: &group.log().assigned,
+                term: group.raft().term(),
+                leader: group.raft().leader(),
+                is_transferring: group.is_transferring(),
+                is_balanced: group.log().is_balanced(),
+            })
+        };
         let slots = self.replicas.groups.slots();
+        let is_cut_off = |node| self.cx.topology.is_cut_off(node);
+        let is_tiered = |at: usize| self.replicas.groups[slots[at]].log().tiering.has_been_on();
         let can_take = |at: usize, peer| {
             let slot = slots[at];
             let group = &self.replicas.groups[slot];
@@ -66,12 +71,22 @@ impl Replication<'_> {
                 }
                 false => self.peers.liveness.has_timely_disk(peer),
             };
-            is_current && has_fit_disk && !self.repair.agreement(slot).differs(peer)
+            let lacks_archive = is_cut_off(peer) && is_tiered(at) && !is_leaving;
+            is_current
+                && has_fit_disk
+                && !lacks_archive
+                && !self.repair.agreement(slot).differs(peer)
         };
         let epoch = self.replicas.quiescence.change_count;
+        let mut handed_over = Vec::new();
+        if is_cut_off(self.cx.config.me) && !is_leaving {
+            let can_take = |at, peer| is_tiered(at) && can_take(at, peer);
+            handed_over = (self.replication.balancer).plan_drain(now, logs(), can_take);
+        }
         let moves = match is_leaving {
-            false => self.replication.balancer.plan(now, epoch, logs, can_take),
-            true => self.replication.balancer.plan_drain(now, logs, can_take),
+            false if !handed_over.is_empty() => handed_over,
+            false => self.replication.balancer.plan(now, epoch, logs(), can_take),
+            true => self.replication.balancer.plan_drain(now, logs(), can_take),
         };
         for (at, to) in moves {
             // The next round sees a refused transfer as one that timed out.

@@ -70,8 +70,12 @@ impl Requests<'_> {
             return;
         };
         let (group, request) = (&self.replicas.groups[slot], &read.request);
+        let is_cut_off = self.cx.topology.is_cut_off(self.cx.config.me);
         let outcome = match result {
             _ if read.want.is_reached(group.start().0, 0) => FetchOutcome::Trimmed,
+            ColdResult::Unavailable if is_cut_off && !group.raft().is_leader() => {
+                FetchOutcome::NotLeader
+            }
             ColdResult::Unavailable => return self.reply_unavailable(slot, request),
             ColdResult::Blocks(_) if self.is_read_budget_spent() => FetchOutcome::Busy,
             ColdResult::Blocks(it) if !it.is_empty() => {
@@ -83,16 +87,25 @@ impl Requests<'_> {
             // An object on the way may have expired meanwhile, which a follower may not know yet.
             _ if !group.raft().is_leader() => FetchOutcome::NotLeader,
             _ if group.start().0 > read.archived.start => FetchOutcome::Busy,
-            _ => FetchOutcome::Damaged,
+            // The node has looked in another archive than the log's.
+            _ if read.archived.head.last.generation() != self.cx.topology.archive_generation() => {
+                return self.reply_unavailable(slot, request);
+            }
+            _ => return self.reply_for_archive(slot, request, FetchOutcome::Damaged),
         };
         self.reply_fetch(slot, request, outcome);
     }
 
     /// Tells the client to retry, because the records have yet to come from the archive or a backup.
     pub(super) fn reply_unavailable(&mut self, slot: Slot, request: &FetchRequest) {
+        self.reply_for_archive(slot, request, FetchOutcome::Busy);
+    }
+
+    /// The retry time tells the client that no other replica can do better.
+    fn reply_for_archive(&mut self, slot: Slot, request: &FetchRequest, outcome: FetchOutcome) {
         let reply = FetchReply {
             retry_after_us: UNAVAILABLE_RETRY_US,
-            ..self.fetch_reply(slot, request, FetchOutcome::Busy)
+            ..self.fetch_reply(slot, request, outcome)
         };
         self.cx.reply(request.connection, &reply);
     }

@@ -3,6 +3,8 @@
 //! Like trims they may use the journal's reserve, so that an upload can free a full disk. They therefore go
 //! one at a time, and the others wait here.
 
+use std::sync::Arc;
+
 use super::expiry::Expiry;
 use super::{Requests, RequestsState};
 use crate::archive::{Archived, Head, Offer};
@@ -19,7 +21,8 @@ pub(super) struct TierWork {
     pub(super) local_start: Offset,
     pub(super) local_expiry: Expiry,
     object: Option<Head>,
-    expired: Option<(Retention, u64, u64)>,
+    /// The fields of [`Offer::Expired`].
+    expired: Option<(u64, Retention, u64, u64)>,
 }
 
 impl RequestsState {
@@ -40,10 +43,11 @@ impl Requests<'_> {
         match offer {
             Offer::Object(head) => work.object = Some(head),
             Offer::Expired {
+                origin,
                 limits,
                 start,
                 position,
-            } => work.expired = Some((limits, start, position)),
+            } => work.expired = Some((origin, limits, start, position)),
         }
         self.advance_tier(slot);
     }
@@ -63,8 +67,19 @@ impl Requests<'_> {
             .expect("checked above");
         work.start = work.start.min(group.end_offset());
         let (old, start) = (group.archived().copied(), group.start().0);
+        let topology = &self.cx.topology;
+        let (origin, generation) = (topology.archive_origin(), topology.archive_generation());
+        let found = old.map_or(generation, |it| it.head.last.generation());
+        if found > generation {
+            // This node does not know the log's archive yet.
+            return;
+        }
+        let is_restoring = group.log().restoring.is_some() && group.log().tiering.is_on();
         // Only committed objects let records go. The trim comes first, so that new objects cannot starve it.
         let local_start = match old {
+            Some(it) if found < generation => it.start,
+            // Restored records are new to an age limit, and would fill the disks.
+            Some(it) if is_restoring => it.end(),
             Some(it) => work.local_start.0.clamp(it.start, it.end()),
             None => work.start.0,
         };
@@ -72,8 +87,13 @@ impl Requests<'_> {
             _ = self.put_trim(slot, Offset(local_start));
             return;
         }
+        if found < generation {
+            _ = self.put_archived(slot, None);
+            return;
+        }
         let continues = |it: &Head| {
-            it.previous == old.map(|old| old.head.last)
+            it.last.origin == origin
+                && it.previous == old.map(|old| old.head.last)
                 && (it.last.first..it.last.end).contains(&old.map_or(start, |old| old.end()))
         };
         let Some(head) = work
@@ -84,10 +104,10 @@ impl Requests<'_> {
         else {
             return;
         };
-        let is_current = |it: &(Retention, u64, u64)| {
-            [Some(<_>::default()), group.log().retention].contains(&Some(it.0))
+        let is_current = |it: &(u64, Retention, u64, u64)| {
+            it.0 == origin && [Some(<_>::default()), group.log().retention].contains(&Some(it.1))
         };
-        let (_, expired, position) = work.expired.take().filter(is_current).unwrap_or_default();
+        let (_, _, expired, position) = work.expired.take().filter(is_current).unwrap_or_default();
         let new = Archived {
             start: start.max(work.start.0).max(expired),
             position: position.max(old.map_or(0, |it| it.position)),
@@ -95,15 +115,19 @@ impl Requests<'_> {
         };
         if Some(new) != old {
             // If the journal is full, the archiver repeats its offers.
-            _ = self.put_archived(slot, new);
+            _ = self.put_archived(slot, Some(new));
         }
     }
 
-    pub(super) fn put_archived(&mut self, slot: Slot, it: Archived) -> Result<Index, TrimOutcome> {
+    pub(super) fn put_archived(
+        &mut self,
+        slot: Slot,
+        it: Option<Archived>,
+    ) -> Result<Index, TrimOutcome> {
         self.replicas().close_block();
         let entry = self
             .replicas()
-            .put_change(slot, Change::Archived(it.into()));
+            .put_change(slot, Change::Archived(it.map(Arc::new)));
         Ok(self.replicas.groups[slot].propose(entry.ok_or(TrimOutcome::Busy)?))
     }
 }

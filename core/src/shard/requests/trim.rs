@@ -103,10 +103,10 @@ impl Requests<'_> {
             Some(&it) => self
                 .put_archived(
                     slot,
-                    Archived {
+                    Some(Archived {
                         start: before.0,
                         ..it
-                    },
+                    }),
                 )
                 .map(Some),
             None => self.put_trim(slot, before).map(Some),

@@ -8,21 +8,23 @@ use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::pin::{Pin, pin};
+use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use ringwood_core::archive::{
-    Archived, Archiver, Builder, Chain, Error, Host, Link, Objects, Offer, Tier,
+    Archived, Archiver, Builder, Chain, Error, Head, Host, Link, Objects, Offer, Sweeper, Tier,
 };
 use ringwood_core::client::{AskError, FetchRequest, FetchedBlocks, Isolation, Options};
 use ringwood_core::frame::code::ReadMode;
 use ringwood_core::id::{GroupId, Nanos, Offset};
 use ringwood_core::shard::{ColdResult, Shape, Shortage};
-use ringwood_core::topology::{Archive, Level, Retention};
+use ringwood_core::topology::{Archive, ArchiveUse, Level, Retention};
 
 use super::clocks::MONTH;
 use super::large::{records, value};
-use crate::support::Cluster;
+use crate::support::{Cluster, id};
+
 use crate::support::remote::Remote;
 
 const GROUP: GroupId = GroupId(1);
@@ -52,6 +54,8 @@ struct State {
 struct World(RefCell<State>);
 /// The store as a node sees it.
 struct Node<'a>(&'a World, usize);
+/// `None` during a step.
+type SharedSweeper = Rc<RefCell<Option<Sweeper>>>;
 type Task<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
 
 fn poll<T>(future: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Poll<T> {
@@ -323,15 +327,32 @@ impl World {
         }
     }
 
-    /// The archiver outlasts its leadership, which makes it more stale than a real one.
-    async fn archive(&self, node: usize) {
+    /// The archiver and the sweeper outlast their leadership, which makes them more stale than real ones.
+    async fn archive(&self, node: usize, sweeper: SharedSweeper) {
         let (mut archiver, host) = (Archiver::new(100_000), Node(self, node));
         loop {
             self.sleep(30).await;
             let tier = self.until(|it| it.tier(node)).await;
-            if archiver.is_due(&tier, host.now()) {
+            let is_due = archiver.is_due(&tier, host.now());
+            if let Some(sweeper) = &mut *sweeper.borrow_mut() {
+                sweeper.follow(&mut archiver, host.now());
+            }
+            if is_due {
                 _ = archiver.step(&host, &tier).await;
             }
+        }
+    }
+
+    async fn sweep(&self, node: usize, shared: SharedSweeper) {
+        let host = Node(self, node);
+        loop {
+            self.sleep(30).await;
+            let tier = self.until(|it| it.tier(node)).await;
+            let mut sweeper = shared.take().unwrap_or_default();
+            if sweeper.is_due(&tier, host.now()) {
+                _ = sweeper.step(&host, &tier).await;
+            }
+            shared.replace(Some(sweeper));
         }
     }
 
@@ -394,8 +415,11 @@ impl Host for Node<'_> {
         Ok(self.0.state().objects.keys().cloned().collect())
     }
 
-    async fn delete(&self, name: &str) -> Result<(), ()> {
-        self.0.change(name, None).await
+    async fn delete(&self, names: &[String]) -> Result<(), ()> {
+        for name in names {
+            self.0.change(name, None).await?;
+        }
+        Ok(())
     }
 
     async fn check_claim(&self) -> Result<(), ()> {
@@ -442,9 +466,11 @@ fn run(seed: u64) -> usize {
         archived: None,
         cold_count: 0,
     }));
-    let start = |node| -> [Task<'_>; 3] {
+    let start = |node| -> [Task<'_>; 4] {
+        let sweeper = SharedSweeper::default();
         [
-            Box::pin(world.archive(node)),
+            Box::pin(world.archive(node, sweeper.clone())),
+            Box::pin(world.sweep(node, sweeper)),
             Box::pin(world.serve(node)),
             Box::pin(world.serve(node)),
         ]
@@ -474,7 +500,7 @@ fn run(seed: u64) -> usize {
             std::mem::take(&mut it.late)
                 .into_iter()
                 .for_each(|change| it.apply(change));
-            // A new archiver lists its folder at once.
+            // A new sweeper lists its folder at once.
             nodes = [0, 1, 2, 3].map(start);
         } else if let Some(node) = it.has_faults.then(|| it.cause_fault()).flatten() {
             nodes[node] = start(node);
@@ -512,4 +538,107 @@ fn under_faults_records_are_on_the_disks_or_in_the_archive_and_no_garbage_stays(
     let count = crate::environment::number("RINGWOOD_SEEDS").unwrap_or(8);
     let seeds = (first..first + count).inspect(|seed| println!("seed {seed}"));
     assert!(seeds.map(run).sum::<usize>() > 20 * count as usize);
+}
+
+/// A cluster whose tiered log has 20 records.
+fn tiered() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.publish(|it| (it.level, it.archive) = (Level::V3, Some(Archive::default())));
+    assert_eq!(cluster.create(&[0, 1, 2]), GROUP);
+    cluster.alter(GROUP, |log, _| log.tiering.on = Some(true));
+    cluster.settle();
+    cluster.fill(GROUP, 0..20);
+    cluster
+}
+
+/// Offers an object with these offsets. Returns the log's start, its start on the disks, and its head afterwards.
+fn offer(
+    cluster: &mut Cluster,
+    origin: u64,
+    offsets: Range<u64>,
+    previous: Option<Link>,
+) -> (u64, u64, Option<Link>) {
+    let last = Link {
+        number: previous.map_or(0, |it| it.number + 1),
+        origin,
+        first: offsets.start,
+        end: offsets.end,
+        size: 1,
+        ..Link::default()
+    };
+    let (leader, offer) = (
+        cluster.leader(GROUP),
+        Offer::Object(Head { last, previous }),
+    );
+    cluster.nodes[leader].call(|it, now, out| it.offer(now, GROUP, offer, out));
+    cluster.run(2500);
+    let leader = cluster.leader(GROUP);
+    let tier = cluster.nodes[leader]
+        .shard
+        .as_ref()
+        .unwrap()
+        .tiers()
+        .remove(0);
+    let part = cluster.nodes[leader].observe().log_sizes[0].archived;
+    let local_start = part.map_or(tier.start(), |it| it.local_start);
+    (
+        tier.start(),
+        local_start,
+        tier.archived.map(|it| it.head.last),
+    )
+}
+
+#[test]
+fn a_log_whose_archive_is_abandoned_keeps_all_its_local_records() {
+    let cluster = &mut tiered();
+    cluster.alter(GROUP, |log, _| log.tiering.local_bytes = Some(0));
+    cluster.alter(GROUP, |log, _| log.tiering.local_seconds = Some(0));
+    let (_, local_start, first) = offer(cluster, 0, 0..5, None);
+    assert_eq!(local_start, 5);
+    cluster.alter(GROUP, |log, _| log.tiering.on = Some(false));
+    cluster.run(1500);
+    let (_, _, second) = offer(cluster, 0, 5..15, first);
+    assert_eq!(second.map(|it| it.end), Some(15));
+    // The local limits apply again, and an upload to the old archive is late.
+    cluster.publish(|it| it.archive.as_mut().unwrap().generation = 1);
+    cluster.alter(GROUP, |log, _| log.tiering.on = Some(true));
+    cluster.run(1500);
+    assert_eq!(offer(cluster, 0, 15..20, second), (5, 5, None));
+    assert_eq!(offer(cluster, 0, 5..20, None), (5, 5, None));
+    for node in 0..3 {
+        cluster.restart(node);
+        cluster.assert_holds(node, GROUP, 5..20);
+    }
+    let (start, local_start, _) = offer(cluster, 1 << 32, 5..20, None);
+    assert_eq!((start, local_start), (5, 20));
+}
+
+#[test]
+fn a_log_that_is_being_restored_keeps_no_archived_record_on_the_disks() {
+    let cluster = &mut tiered();
+    cluster.alter(GROUP, |log, _| {
+        (log.tiering.local_seconds, log.restoring) = (Some(86_400), Some(1));
+    });
+    assert_eq!(offer(cluster, 0, 0..15, None).1, 15);
+}
+
+#[test]
+fn a_node_that_is_cut_off_from_the_archive_hands_over_its_tiered_logs() {
+    let cluster = &mut tiered();
+    let node = cluster.leader(GROUP);
+    let report = ArchiveUse {
+        home: 0,
+        is_confirmed: true,
+        is_cut_off: true,
+    };
+    // The balancer would give the log back to its preferred leader.
+    cluster.alter(GROUP, |log, _| {
+        log.assigned = [0, 1, 2].map(|it| id((node + it) % 3)).into()
+    });
+    cluster.publish(|it| it.archive.as_mut().unwrap().nodes = [(id(node), report)].into());
+    cluster.run(2000);
+    for _ in 0..100 {
+        cluster.run(100);
+        assert_ne!(cluster.leader(GROUP), node);
+    }
 }

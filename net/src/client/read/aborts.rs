@@ -1,5 +1,7 @@
 //! Finds what a reader of committed transactions must leave out of a page.
 
+use std::time::Duration;
+
 use ringwood_core::client::{AbortSearch, Isolation};
 use ringwood_core::id::GroupId;
 
@@ -22,8 +24,12 @@ impl Client {
                 && let Some(stability) = page.stability.clone()
             {
                 let outline = page.outline()?;
+                let wait = match request.fails_fast {
+                    true => Duration::ZERO,
+                    false => client.shared().calls.timeout,
+                };
                 let mut search = AbortSearch::new(log, &outline, &stability);
-                Box::pin(client.find_aborts(log, &mut search)).await?;
+                Box::pin(client.find_aborts(log, &mut search, wait)).await?;
                 page.aborted = search.finish();
                 page.hidden = outline.hidden(&page.aborted);
             }
@@ -31,7 +37,13 @@ impl Client {
         }
     }
 
-    async fn find_aborts(&self, log: GroupId, search: &mut AbortSearch) -> Result<(), FetchError> {
+    /// Each read waits for the archive for up to `wait`.
+    async fn find_aborts(
+        &self,
+        log: GroupId,
+        search: &mut AbortSearch,
+        wait: Duration,
+    ) -> Result<(), FetchError> {
         let cache = &self.handle.aborts;
         'search: loop {
             let Some((offset, size_max)) = search.wanted(&lock(cache)) else {
@@ -43,8 +55,9 @@ impl Client {
                     mode,
                     ..ReadRequest::new(offset, size_max)
                 };
-                let outline = match self.read_stored(log, request).await {
+                let outline = match self.read_within(log, request, wait).await {
                     Err(FetchError::BeyondEnd { .. }) => continue,
+                    Err(FetchError::Damaged) if search.on_damage() => continue 'search,
                     page => page?.outline()?,
                 };
                 if search.on_read(&outline, &mut lock(cache)) {

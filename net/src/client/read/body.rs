@@ -1,5 +1,7 @@
 //! Fetches the fragments of a large append, whose stub a page holds.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use ringwood_core::client::{FetchedBlocks, Fragments, Isolation};
@@ -8,6 +10,7 @@ use ringwood_core::limits::FETCH_SIZE_MAX;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
+use super::page::await_archive;
 use super::{Page, ReadRequest};
 use crate::client::{Client, FetchError, ReadMode};
 
@@ -15,6 +18,8 @@ use crate::client::{Client, FetchError, ReadMode};
 const PARALLEL_COUNT_MAX: usize = 4;
 /// The bytes of the bodies that a client joins at a time.
 const JOINING_SIZE_MAX: usize = 48 << 20;
+/// How long a read that fails fast waits for an archived fragment. It would have to begin again.
+const ARCHIVE_WAIT: Duration = Duration::from_millis(200);
 
 /// One permit per byte of that limit.
 #[derive(Debug)]
@@ -33,7 +38,8 @@ impl Client {
         while let Some(fragments) = page.fragments() {
             // A task frees its permits also if the caller stops polling. It ends when the set is dropped.
             let (client, log, mode, mut task) = (self.clone(), page.log, page.mode, JoinSet::new());
-            task.spawn(async move { client.join(log, fragments, mode).await });
+            let fails_fast = page.origin.as_ref().is_some_and(|it| it.1.fails_fast);
+            task.spawn(async move { client.join(log, fragments, mode, fails_fast).await });
             let joined = task.join_next().await.and_then(Result::ok);
             match (joined.ok_or(FetchError::Closed)?, page.origin.take()) {
                 // Compaction may have moved the record to the kept log meanwhile.
@@ -51,10 +57,11 @@ impl Client {
         log: GroupId,
         mut fragments: Fragments,
         mode: ReadMode,
+        fails_fast: bool,
     ) -> Result<Bytes, FetchError> {
         let size = fragments.body_size();
         let _permits = self.handle.joining.0.acquire_many(size as u32).await;
-        let mut replies = std::pin::pin!(self.read_fragments(log, &fragments, mode));
+        let mut replies = std::pin::pin!(self.read_fragments(log, &fragments, mode, fails_fast));
         let mut body = Vec::with_capacity(size);
         while let Some(reply) = replies.try_next().await? {
             let block = fragments.check(&reply).map_err(FetchError::BadBlocks)?;
@@ -69,6 +76,7 @@ impl Client {
         log: GroupId,
         fragments: &Fragments,
         mode: ReadMode,
+        fails_fast: bool,
     ) -> impl Stream<Item = Result<FetchedBlocks, FetchError>> + Send + use<> {
         let (client, end) = (self.clone(), fragments.end.0);
         // A replica that lacks the fragments of an untrimmed record must not make its reader skip it.
@@ -80,12 +88,17 @@ impl Client {
             let client = client.clone();
             async move {
                 let mut request = ReadRequest::new(index, FETCH_SIZE_MAX);
-                request.isolation = Isolation::Fragment;
+                (request.isolation, request.fails_fast) = (Isolation::Fragment, fails_fast);
+                let wait = if fails_fast {
+                    ARCHIVE_WAIT
+                } else {
+                    Duration::ZERO
+                };
                 request.mode = match mode {
                     ReadMode::AnyReplica => mode,
                     _ => ReadMode::Committed,
                 };
-                match client.fetch_blocks(log, request).await {
+                match await_archive(wait, || client.fetch_blocks(log, request)).await {
                     // That replica, or a new leader, does not know yet that the block is committed.
                     Err(FetchError::BeyondEnd { .. }) => request.mode = ReadMode::Linearizable,
                     result => return result,

@@ -23,9 +23,6 @@ const WAIT: Duration = Duration::from_millis(500);
 /// Pause before a fetch is retried after a transient error.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// How long an outage of the archive can delay a reader of local records.
-const ARCHIVE_WAIT: Duration = Duration::from_secs(1);
-
 /// A position in a log. All reads are cancel safe, and an error leaves the position unchanged.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -255,26 +252,18 @@ impl Cursor {
         self.pending = Some(match self.step {
             Step::Start => read(Duration::ZERO),
             Step::Follow => read(WAIT),
+            // A reader of local records does not wait for the archive.
             _ if self.is_optional() => {
-                PendingPage::new(read_block(client.clone(), id, self.from - 1))
+                let request = ReadRequest {
+                    fails_fast: true,
+                    ..ReadRequest::new(self.from - 1, 1)
+                };
+                PendingPage::new(client.read_stored(id, request))
             }
             Step::Anchor | Step::Verify(_) => check(self.from - 1),
             Step::ConfirmEnd => check(PAST_END),
         });
         Ok(())
-    }
-}
-
-/// Waits at most [`ARCHIVE_WAIT`] for an archived block.
-async fn read_block(client: Client, log: GroupId, offset: u64) -> Result<Page, FetchError> {
-    let (mut request, started) = (ReadRequest::new(offset, 1), tokio::time::Instant::now());
-    request.fails_fast = true;
-    loop {
-        match client.read_stored(log, request).await {
-            Err(FetchError::Unavailable) if started.elapsed() < ARCHIVE_WAIT => {}
-            result => return result,
-        }
-        tokio::time::sleep(RETRY).await;
     }
 }
 

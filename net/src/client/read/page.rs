@@ -22,6 +22,27 @@ use crate::client::queue::Command;
 use crate::client::{Client, FetchError, ReadMode, Receipt, Resolution, StoredMessage, nanos};
 use crate::threading::lock;
 
+/// The pause before a read of archived records is repeated.
+const ARCHIVE_PAUSE: Duration = Duration::from_millis(10);
+
+/// Repeats a read that [fails fast](ReadRequest::fails_fast) until the archive has answered, or for `wait`.
+pub(super) async fn await_archive<T, F>(
+    wait: Duration,
+    read: impl Fn() -> F,
+) -> Result<T, FetchError>
+where
+    F: Future<Output = Result<T, FetchError>>,
+{
+    let started = tokio::time::Instant::now();
+    loop {
+        match read().await {
+            Err(FetchError::Unavailable) if started.elapsed() < wait => {}
+            result => return result,
+        }
+        tokio::time::sleep(ARCHIVE_PAUSE).await;
+    }
+}
+
 /// What to read.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +54,8 @@ pub struct ReadRequest {
     pub wait: Duration,
     pub mode: ReadMode,
     pub isolation: Isolation,
-    /// Whether it fails at once with [`FetchError::Unavailable`], and does not wait for the archive.
+    /// Whether it fails at once with [`FetchError::Unavailable`], and does not wait for the archive. Damage
+    /// there is then reported at once too.
     pub fails_fast: bool,
 }
 
@@ -185,6 +207,21 @@ impl Client {
                 ..Page::empty(log, request.from, bounds)
             })
         }
+    }
+}
+
+impl Client {
+    /// Like [`read_stored`](Self::read_stored), but it waits only for `wait` for the archive, and not at all
+    /// for the repair of an object.
+    #[doc(hidden)]
+    pub async fn read_within(
+        &self,
+        log: GroupId,
+        mut request: ReadRequest,
+        wait: Duration,
+    ) -> Result<Page, FetchError> {
+        request.fails_fast = true;
+        await_archive(wait, || self.read_stored(log, request)).await
     }
 }
 

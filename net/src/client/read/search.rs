@@ -1,6 +1,10 @@
 //! Searches a log by time or by receipt. The reads are linearizable, because a new leader may not know yet
 //! that the records are committed.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
 use ringwood_core::limits::FETCH_SIZE_MAX;
 use thiserror::Error;
 
@@ -8,6 +12,35 @@ use super::ReadRequest;
 use crate::client::{
     AppendError, Client, FetchError, PendingBatch, Receipt, Resolution, StoredMessage,
 };
+
+/// A search gives up after this many probes between damaged offsets.
+const INNER_PROBE_COUNT_MAX: u32 = 16;
+
+/// The offsets at which a bisection has met damage.
+#[derive(Default)]
+struct Damage {
+    offsets: BTreeSet<u64>,
+    inner_count: u32,
+}
+
+impl Damage {
+    /// The next offset to read: after the damage, then before it, and then in its largest gap.
+    fn probe(&mut self, range: Range<u64>) -> Option<u64> {
+        let damaged = self.offsets.range(range.clone()).copied();
+        let starts = [range.start]
+            .into_iter()
+            .chain(damaged.clone().map(|it| it + 1));
+        let gaps = Vec::from_iter(starts.zip(damaged.chain([range.end])));
+        let outer = [gaps[gaps.len() - 1], gaps[0]]
+            .into_iter()
+            .find(|it| it.0 < it.1);
+        self.inner_count += u32::from(outer.is_none());
+        let inner = gaps.into_iter().max_by_key(|it| it.1 - it.0);
+        let gap =
+            outer.or(inner.filter(|it| it.0 < it.1 && self.inner_count <= INNER_PROBE_COUNT_MAX));
+        gap.map(|(start, end)| start.midpoint(end))
+    }
+}
 
 /// Why an outcome is still unknown.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
@@ -37,25 +70,44 @@ impl Client {
         log: &str,
         timestamp: i64,
     ) -> Result<Option<u64>, FetchError> {
+        self.offset_at_time_within(log, timestamp, self.shared().calls.timeout)
+            .await
+    }
+
+    /// The same, where each read that needs the archive waits for up to `wait`.
+    #[doc(hidden)]
+    pub async fn offset_at_time_within(
+        &self,
+        log: &str,
+        timestamp: i64,
+        wait: Duration,
+    ) -> Result<Option<u64>, FetchError> {
         let group = self.known_id(log)?;
         let end = self.end_of(group).await?;
         let (mut low, mut high) = (0, end);
         // Records on the disks are searched first, so that a recent time needs no archive.
-        let mut archived_end = 0;
+        let (mut archived_end, mut damage) = (0, Damage::default());
         while low < end {
-            let fails_fast = low.max(archived_end) < high;
+            let may_be_local = low.max(archived_end) < high;
             let (from, size_max) = match low < high {
-                true if fails_fast => (low.max(archived_end).midpoint(high), 1),
-                true => (low.midpoint(high), 1),
+                true if may_be_local => (low.max(archived_end).midpoint(high), 1),
+                true => (damage.probe(low..high).ok_or(FetchError::Damaged)?, 1),
                 false => (low, FETCH_SIZE_MAX),
             };
-            let request = ReadRequest {
-                fails_fast,
-                ..ReadRequest::new(from, size_max)
-            };
-            let page = match self.read_stored(group, request).await {
-                Err(FetchError::Unavailable) if fails_fast => {
+            let wait = if may_be_local { Duration::ZERO } else { wait };
+            let (started, limit) = (tokio::time::Instant::now(), self.shared().calls.timeout);
+            let page = match self
+                .read_within(group, ReadRequest::new(from, size_max), wait)
+                .await
+            {
+                Err(FetchError::Unavailable) if may_be_local => {
                     archived_end = from + 1;
+                    continue;
+                }
+                // Damage on the disks takes the request timeout, which further probes would take again.
+                Err(FetchError::Damaged) if low < high && started.elapsed() < limit => {
+                    archived_end = archived_end.max(from + 1);
+                    damage.offsets.insert(from);
                     continue;
                 }
                 Err(FetchError::Trimmed { first_offset }) if first_offset > from => {
@@ -138,5 +190,29 @@ impl Client {
             }
         }
         trimmed.map_or(Ok(found), |error| Err(error.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bisection_finds_every_offset_that_does_not_follow_damage() {
+        let is_damaged = |it: u64| (100..480).contains(&it) || (600..900).contains(&it);
+        for wanted in 0..1000 {
+            let (mut low, mut high, mut damage, mut count) = (0, 1000, Damage::default(), 0);
+            while let Some(at) = (low < high).then(|| damage.probe(low..high)).flatten() {
+                count += 1;
+                match at < wanted {
+                    _ if is_damaged(at) => drop(damage.offsets.insert(at)),
+                    true => low = at + 1,
+                    false => high = at,
+                }
+            }
+            let is_hidden = is_damaged(wanted) || is_damaged(wanted.saturating_sub(1));
+            assert_eq!((low, high) == (wanted, wanted), !is_hidden, "{wanted}");
+            assert!(count < 64, "{count} reads for {wanted}");
+        }
     }
 }

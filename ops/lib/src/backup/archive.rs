@@ -1,17 +1,52 @@
 //! Gives the nodes of this process their store for tiered storage.
 
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use ringwood_net::archive::{self, Pending};
 
-use super::s3::Retry;
-use super::store::{Store, directory};
+use super::s3::{self, Retry};
+use super::store::{Store, bucket_path, directory};
 use crate::cli::exit::{Exit, Failure};
 
 /// Behind uploads on a slow link, a small request can take this long.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A store, and what it was opened from.
+struct Opened {
+    store: Store,
+    inputs: Inputs,
+}
+
+/// The path without links, device and inode of a directory; or for S3 the contents of the files with keys and CAs.
+#[derive(PartialEq, Eq)]
+enum Inputs {
+    Directory(Option<(PathBuf, u64, u64)>),
+    Files(Vec<Option<Vec<u8>>>),
+}
+
+impl Inputs {
+    async fn of(location: String) -> Self {
+        let read = move || match bucket_path(&location) {
+            Some(_) => Self::Files(
+                s3::files()
+                    .iter()
+                    .map(|it| std::fs::read(it).ok())
+                    .collect(),
+            ),
+            None => Self::Directory(std::fs::canonicalize(location).ok().and_then(|path| {
+                let found = path.metadata().ok()?;
+                Some((path, found.dev(), found.ino()))
+            })),
+        };
+        let inputs = tokio::task::spawn_blocking(read).await;
+        inputs.unwrap_or(Self::Directory(None))
+    }
+}
 
 pub fn open(
     location: String,
@@ -19,16 +54,17 @@ pub fn open(
     retry_time: Duration,
 ) -> Pending<'static, Box<dyn archive::Store>> {
     let retry = Retry::new(retry_time, ANSWER_TIMEOUT);
-    pending(async move { Ok(Box::new(Store::open_with(&location, creates, retry).await?) as _) })
+    pending(async move {
+        let inputs = Inputs::of(location.clone()).await;
+        let store = Store::open_with(&location, creates, retry).await?;
+        Ok(Box::new(Opened { store, inputs }) as _)
+    })
 }
 
 /// The one spelling of a location that the catalog stores.
 pub fn normalise(location: &str) -> Result<String, Failure> {
     let location = location.trim();
-    if let Some((_, path)) = location
-        .split_once("://")
-        .filter(|it| it.0.eq_ignore_ascii_case("s3"))
-    {
+    if let Some(path) = bucket_path(location) {
         return Ok(format!("s3://{}", path.trim_end_matches('/')));
     }
     let path = std::path::Path::new(directory(location)?);
@@ -39,27 +75,31 @@ pub fn normalise(location: &str) -> Result<String, Failure> {
             Failure::new(Exit::Usage, cause).fix("start it with /, or give s3://BUCKET/PREFIX")
         );
     }
-    Ok(std::path::PathBuf::from_iter(path).display().to_string())
+    Ok(PathBuf::from_iter(path).display().to_string())
 }
 
 fn pending<'a, T>(request: impl Future<Output = Result<T, Failure>> + 'a) -> Pending<'a, T> {
     Box::pin(async { request.await.map_err(|it| it.cause().to_owned()) })
 }
 
-impl archive::Store for Store {
+impl archive::Store for Opened {
     fn put(&self, name: String, bytes: Vec<u8>) -> Pending<'_, ()> {
-        pending(async move { self.put(&name, bytes).await })
+        pending(async move { self.store.put(&name, bytes).await })
     }
 
     fn read(&self, name: String, range: Range<u64>) -> Pending<'_, Bytes> {
-        pending(async move { self.get_range(&name, range).await })
+        pending(async move { self.store.get_range(&name, range).await })
     }
 
     fn list(&self, folder: String) -> Pending<'_, Vec<String>> {
-        pending(async move { self.list(&folder).await })
+        pending(async move { self.store.list(&folder).await })
     }
 
-    fn delete(&self, name: String) -> Pending<'_, ()> {
-        pending(async move { self.delete(&name).await })
+    fn delete(&self, names: Vec<String>) -> Pending<'_, ()> {
+        pending(async move { self.store.delete(&names).await })
+    }
+
+    fn is_current(&self) -> LocalBoxFuture<'_, bool> {
+        Box::pin(async { Inputs::of(self.store.to_string()).await == self.inputs })
     }
 }

@@ -10,14 +10,14 @@ use ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
 use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
 use ringwood_core::lease::BACKUP_LEASE;
-use ringwood_core::topology::Log;
+use ringwood_core::topology::{Log, Topology};
 use ringwood_net::client::{Client, FetchError, ReadRequest};
 use ringwood_net::clock::random_u64;
 use tokio::task::JoinHandle;
 
 use super::cut::{Cut, Cuts, Part, cut_all, cut_one};
 use super::exclude::{Excluded, read_failure};
-use super::manifest::{self, LogCopy, Manifest, object_path};
+use super::manifest::{LogCopy, Manifest, object_path};
 use super::previous::{self, Previous};
 use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
@@ -35,6 +35,8 @@ const PROGRESS_PAUSE_MAX_MS: u64 = 3_600_000;
 const ATTEMPT_COUNT_MAX: usize = 20;
 /// Compaction resumes this long after a run has failed.
 const PAUSE_TTL: Duration = Duration::from_secs(10);
+/// How long a run waits for the archive only to compare a block. It does so once.
+const ARCHIVE_WAIT: Duration = Duration::from_secs(3);
 
 /// How a backup is taken.
 pub struct Options {
@@ -67,6 +69,9 @@ struct Backup<'a> {
     copied_size: u64,
     /// See [`Previous::lead`].
     lead: u64,
+    /// The logs of the latest complete backup.
+    known: Option<Topology>,
+    archive_wait: Duration,
     warnings: Vec<String>,
 }
 
@@ -93,6 +98,12 @@ pub fn create<'a>(
             uploads: VecDeque::new(),
             copied_size: 0,
             lead,
+            known: complete
+                .iter()
+                .flat_map(|it| &it.catalog)
+                .next()
+                .map(|it| it.topology().clone()),
+            archive_wait: ARCHIVE_WAIT,
             warnings,
         };
         backup.announce(parent).await?;
@@ -195,6 +206,18 @@ impl Backup<'_> {
         let unused = excluded.unused(&self.manifest.left_out);
         let unused = unused.map(|name| format!("--exclude {name} matches no log or topic"));
         self.warnings.extend(unused);
+        let logs = self
+            .manifest
+            .logs
+            .iter()
+            .filter(|(_, it)| it.unchecked.is_some());
+        let names = Vec::from_iter(logs.map(|(group, _)| &*catalog.topology().logs[group].name));
+        if !names.is_empty() {
+            self.warnings.push(format!(
+                "the archive could not be read, so a later run checks that the earlier backups match {}",
+                names.join(", ")
+            ));
+        }
         self.manifest.catalog = Some(catalog);
         self.save().await?;
         Ok(Created {
@@ -295,27 +318,52 @@ impl Backup<'_> {
 
     /// Whether the earlier copy reaches into the part, and still ends with one of its blocks. A forced
     /// recovery, or nodes that were put back to an earlier state, can have other records at those offsets.
+    /// Unless the catalog shows a recovery, a block that the archive does not supply is left to a later run.
     async fn is_continued(&mut self, part: &Part, log: &Log) -> Result<bool, FetchError> {
-        let is_needed = |it: &&LogCopy| part.start < it.end;
-        let Some(copy) = self.manifest.logs.get(&part.group).filter(is_needed) else {
+        let is_needed = |it: &&mut LogCopy| part.start < it.end;
+        let Some(copy) = self.manifest.logs.get_mut(&part.group).filter(is_needed) else {
             return Ok(false);
         };
-        let last = copy.end - 1;
+        let (last, name) = (copy.end - 1, &log.name);
         // A start goes back only with a lost trim.
-        if last < part.end && part.start >= copy.start {
-            let request = ReadRequest::new(last, 1);
-            let page = self.client.read_stored(part.group, request).await?;
-            if page.blocks()?.first().map(|it| it.header().sum) == Some(copy.last_sum) {
-                return Ok(true);
+        let mut is_same = last < part.end && part.start >= copy.start;
+        let known = self.known.as_ref().and_then(|it| it.logs.get(&part.group));
+        let may_trust =
+            log.tiering.has_been_on() && known.is_none_or(|it| it.restores == log.restores);
+        let earlier = copy
+            .unchecked
+            .filter(|it| (part.start..last).contains(&it.0));
+        let mut unchecked = None;
+        for (offset, sum) in earlier.into_iter().chain([(last, copy.last_sum)]) {
+            if !is_same {
+                break;
+            }
+            let request = ReadRequest::new(offset, 1);
+            let page = match may_trust {
+                true => {
+                    self.client
+                        .read_within(part.group, request, self.archive_wait)
+                        .await
+                }
+                false => self.client.read_stored(part.group, request).await,
+            };
+            match page {
+                Err(error @ (FetchError::Unavailable | FetchError::Damaged)) if may_trust => {
+                    if error == FetchError::Unavailable {
+                        self.archive_wait = Duration::ZERO;
+                    }
+                    unchecked.get_or_insert((offset, sum));
+                }
+                page => is_same = page?.blocks()?.first().map(|it| it.header().sum) == Some(sum),
             }
         }
-        if Some(part.group) != log.kept {
-            let name = &log.name;
+        copy.unchecked = unchecked;
+        if !is_same && Some(part.group) != log.kept {
             self.warnings.push(format!(
                 "{name} has lost records up to offset {last}, which only earlier backups hold"
             ));
         }
-        Ok(false)
+        Ok(is_same)
     }
 
     /// Starts an upload, and saves the progress if that is due.
@@ -348,7 +396,7 @@ impl Backup<'_> {
     async fn announce(&mut self, parent: Option<String>) -> Result<(), Failure> {
         self.write_manifest(true).await?;
         if let Some(parent) = parent
-            && !manifest::names(self.store).await?.contains(&parent)
+            && self.store.head(&Manifest::path(&parent)).await?.is_none()
         {
             // Its objects may be gone too.
             self.manifest.logs.clear();
@@ -359,11 +407,8 @@ impl Backup<'_> {
     /// Writes the manifest, once all objects that it names are durable.
     async fn save(&mut self) -> Result<(), Failure> {
         self.await_uploads(0).await?;
-        let names = manifest::names(self.store).await?;
-        if !names
-            .iter()
-            .any(|it| manifest::time_of(it) == Some(self.manifest.run))
-        {
+        let announcement = Manifest::path(&self.manifest.announcement());
+        if self.store.head(&announcement).await?.is_none() {
             let cause =
                 "this run has made no progress for a day, and 'backup prune' has deleted it";
             return Err(Failure::new(Exit::Refused, cause).fix("try again"));

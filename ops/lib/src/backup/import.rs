@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use futures_util::TryStreamExt;
 use futures_util::future::LocalBoxFuture;
-use ringwood_core::archive::{Import, closing_blocks};
+use ringwood_core::archive::{Import, Undecided, closing_blocks};
 use ringwood_core::catalog::{Change, LogOptions, MemberState};
 use ringwood_core::compaction::Restoration;
 use ringwood_core::id::GroupId;
@@ -51,12 +51,19 @@ pub fn select<'a>(
     let targets =
         Vec::from_iter((0..).map_while(|it| find(&log_name(name, it), log_name(new_name, it))));
     if targets.is_empty() {
-        let cause = format!(
-            "backup {} has no log or topic {name}",
-            backup.manifest.name()
-        );
+        let cause = format!("{} has no log or topic {name}", backup.title());
         return Err(Failure::new(Exit::Refused, cause)
             .fix("choose an earlier one with --id; see 'ringwood backup list'"));
+    }
+    if backup.is_archive && targets.len() < backup.manifest.logs.len() {
+        let cause = format!(
+            "{} lacks {}",
+            backup.title(),
+            log_name(name, targets.len() as i32)
+        );
+        return Err(
+            Failure::new(Exit::Unhealthy, cause).fix("restore the other partitions by their names")
+        );
     }
     check_topic(new_name).map_err(|it| Failure::new(Exit::Usage, it))?;
     Ok(targets)
@@ -255,22 +262,27 @@ async fn copy(
     while end < copy.first() {
         end = send(&[], copy.first().min(end + SKIPPED_COUNT_MAX)).await?;
     }
-    // A kept log's new manifest depends on all its blocks.
+    // A kept log's new manifest depends on all its blocks, and so do an archive's open transactions.
     let mut kept = backup.catalog.topology().logs[&from]
         .is_kept()
         .then(Restoration::default);
-    let mut objects = backup.read(vec![from], if kept.is_some() { 0 } else { end });
+    let mut undecided = backup.is_archive.then(Undecided::default);
+    let reads_all = kept.is_some() || undecided.is_some();
+    let mut objects = backup.read(vec![from], if reads_all { 0 } else { end });
     while let Some(bytes) = objects.try_next().await? {
         let blocks = blocks(&bytes);
         kept.iter_mut()
             .for_each(|kept| blocks.iter().for_each(|it| kept.push(it)));
+        undecided
+            .iter_mut()
+            .for_each(|it| blocks.iter().for_each(|block| it.push(block)));
         send(&blocks, 0).await?;
         size += bytes.len() as u64;
     }
     let closing = closing_blocks(
         copy.end,
         kept.and_then(Restoration::finish),
-        &copy.open(),
+        &undecided.map_or_else(|| copy.open(), Undecided::finish),
         &copy.committed,
     );
     send(&blocks(&closing.concat()), 0).await?;

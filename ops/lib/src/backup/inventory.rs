@@ -28,7 +28,7 @@ pub struct Inventory<'a> {
 /// The sizes of a location's data objects, by name.
 pub struct Sizes(pub(super) BTreeMap<String, u64>);
 
-struct Folder<'a>(&'a Store, GroupId);
+pub(super) struct Folder<'a>(pub(super) &'a Store, pub(super) GroupId);
 
 impl Objects for Folder<'_> {
     type Cause = Failure;
@@ -45,18 +45,39 @@ impl Sizes {
         Ok(Self(sizes))
     }
 
-    /// Why a resolved log cannot be restored. Its manifest must be older than the listing.
-    pub fn damage(&self, store: &Store, group: GroupId, copy: &LogCopy) -> Option<String> {
-        let lost = copy
-            .objects(group)
-            .find(|(name, size)| self.0.get(name) < Some(size));
-        let lost = lost.map(|(name, _)| {
-            store
-                .damaged(&name, "is missing or truncated")
-                .cause()
-                .into()
-        });
-        copy.damage.clone().or(lost)
+    /// Why a resolved log cannot be restored. An object that the listing lacks is looked up, because listings can lag.
+    pub(super) async fn damage(
+        &self,
+        store: &Store,
+        group: GroupId,
+        copy: &LogCopy,
+    ) -> Result<Option<String>, Failure> {
+        if copy.damage.is_some() {
+            return Ok(copy.damage.clone());
+        }
+        for (name, size) in copy.objects(group) {
+            if self.0.get(&name) < Some(&size)
+                && store.head(&name).await?.is_none_or(|it| it.size < size)
+            {
+                let failure = store.damaged(&name, "is missing or truncated");
+                return Ok(Some(failure.cause().into()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The same for the first damaged log of a backup.
+    pub async fn first_damage(
+        &self,
+        store: &Store,
+        manifest: &Manifest,
+    ) -> Result<Option<String>, Failure> {
+        for (group, copy) in &manifest.logs {
+            if let Some(damage) = self.damage(store, *group, copy).await? {
+                return Ok(Some(damage));
+            }
+        }
+        Ok(None)
     }
 }
 

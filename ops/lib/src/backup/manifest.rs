@@ -57,6 +57,9 @@ pub struct LogCopy {
     pub end: u64,
     /// The checksum of the last block. It covers the log's whole history.
     pub(super) last_sum: u32,
+    /// The last offset and the checksum of an earlier block, which a run could not compare with the cluster's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) unchecked: Option<(u64, u32)>,
     pub fence: u64,
     /// The producer, epoch and first offset of each transaction that is open at `end`.
     pub(super) open: Vec<(u64, u32, u64)>,
@@ -183,6 +186,11 @@ impl Manifest {
     /// Whether it only tells `prune` that a run has begun, and which objects that run builds on.
     pub(super) fn is_announcement(&self) -> bool {
         self.run == self.written_ms
+    }
+
+    /// The name of its run's announcement.
+    pub(super) fn announcement(&self) -> String {
+        id_at(self.run) + PARTIAL
     }
 
     pub(super) fn path(name: &str) -> String {

@@ -11,6 +11,7 @@
 //! | `create` | copies them |
 //! | `read` | validates the records, for `verify` and restores |
 //! | `import` | restores logs into a running cluster |
+//! | `from_archive` | a lost cluster's archive as their source |
 //! | `prune` | deletes old backups |
 //! | `archive` | the same stores for the nodes' tiered storage |
 
@@ -18,6 +19,7 @@ pub mod archive;
 pub mod create;
 mod cut;
 pub mod exclude;
+pub mod from_archive;
 pub mod import;
 pub mod inventory;
 pub mod manifest;

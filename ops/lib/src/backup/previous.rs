@@ -83,7 +83,7 @@ pub(super) async fn check(
         inventory.resolve(parent).await?;
         let (sizes, mut cause) = (Sizes::list(store).await?, None);
         for (group, copy) in std::mem::take(&mut parent.logs) {
-            match sizes.damage(store, group, &copy) {
+            match sizes.damage(store, group, &copy).await? {
                 None => drop(manifest.logs.insert(group, copy)),
                 damage => cause = damage,
             }

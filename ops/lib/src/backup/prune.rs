@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwood_core::archive::Name;
 
 use super::inventory::{Inventory, Sizes};
@@ -18,7 +17,6 @@ use crate::cli::exit::{Exit, Failure};
 
 /// A run saves its progress every hour. It has ended if a backup completes this long after its last manifest.
 const ABANDONED_MS: u64 = 86_400_000;
-const DELETION_COUNT_MAX: usize = 16;
 
 /// A backup stays if either limit keeps it. The latest always stays.
 pub struct Keep {
@@ -60,8 +58,7 @@ pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, F
     let (mut has_whole_backup, mut left_out) = (false, None);
     for name in kept.iter().rev() {
         let manifest = inventory.load(name).await.map_err(explain)?;
-        let damage =
-            (manifest.logs.iter()).find_map(|(group, copy)| sizes.damage(store, *group, copy));
+        let damage = sizes.first_damage(store, &manifest).await?;
         if manifest.catalog.is_some() {
             let left_out = left_out.get_or_insert_with(|| manifest.left_out.clone());
             left_out.retain(|log| manifest.left_out.contains(log));
@@ -91,7 +88,7 @@ pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, F
             dead.reverse();
         }
         for name in dead {
-            store.delete(&Manifest::path(name)).await?;
+            store.delete(&[Manifest::path(name)]).await?;
         }
         inventory.names = manifest::names(store).await?;
         for name in inventory.names.iter().filter(|name| !kept.contains(*name)) {
@@ -108,12 +105,18 @@ pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, F
     );
     unneeded.retain(|name, _| !needs.has(name, latest));
     (it.object_count, it.size) = (unneeded.len(), unneeded.values().sum());
+    if let Some(id) = it.kept.last().filter(|_| it.object_count > 0) {
+        // S3 calls the one version in a bucket without versioning "null".
+        let version = store
+            .head(&Manifest::path(id))
+            .await?
+            .and_then(|it| it.version);
+        it.warnings.extend(version.filter(|it| it != "null").map(|_| format!(
+            "{store} keeps versions of deleted objects, so this frees no space until a lifecycle rule expires noncurrent versions"
+        )));
+    }
     if !is_dry {
-        let deletions = stream::iter(unneeded.keys()).map(|name| store.delete(name));
-        deletions
-            .buffer_unordered(DELETION_COUNT_MAX)
-            .try_collect::<()>()
-            .await?;
+        store.delete(&Vec::from_iter(unneeded.into_keys())).await?;
     }
     Ok(it)
 }

@@ -15,6 +15,7 @@ use ringwood_core::log::block::{self, Block};
 use ringwood_core::topology::main_name;
 
 use super::exclude::topic_of;
+use super::from_archive::SKIP_DAMAGE;
 use super::inventory::Inventory;
 use super::manifest::{self, Manifest, Piece, object_path};
 use super::store::Store;
@@ -25,10 +26,12 @@ const READ_COUNT_MAX: usize = 3;
 
 /// A complete backup. Its manifest's logs are resolved.
 pub struct Backup {
-    store: Store,
+    pub(super) store: Store,
     pub manifest: Manifest,
     /// Without the logs that were excluded, or deleted while the backup ran.
     pub catalog: Catalog,
+    /// It is [made from an archive](super::from_archive), and so does not know its open transactions.
+    pub is_archive: bool,
 }
 
 /// The blocks of what [`Backup::read`] has returned.
@@ -59,7 +62,21 @@ impl Backup {
             store,
             manifest,
             catalog,
+            is_archive: false,
         })
+    }
+
+    /// What `--id` takes for it.
+    pub fn id(&self) -> String {
+        match self.is_archive {
+            true => self.manifest.cluster_id.clone(),
+            false => self.manifest.name(),
+        }
+    }
+
+    pub fn title(&self) -> String {
+        let kind = if self.is_archive { "archive" } else { "backup" };
+        format!("{kind} {}", self.id())
     }
 
     /// The name of a log, or of a kept log's main log.
@@ -160,6 +177,9 @@ impl Backup {
 
     fn damaged(&self, group: GroupId, what: &str) -> Failure {
         let log = self.name_of(group);
+        if self.is_archive {
+            return Failure::new(Exit::Unhealthy, format!("{what} of {log}")).fix(SKIP_DAMAGE);
+        }
         let name = topic_of(log, |it| self.has_log(it)).unwrap_or(log);
         Failure::new(Exit::Unhealthy, format!("{what} of {log}")).fix(format!(
             "choose an earlier backup with --id, restore the other logs with --exclude {name}, or take a new one: 'ringwood backup create --full'"

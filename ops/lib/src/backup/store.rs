@@ -2,6 +2,7 @@
 
 mod files;
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
@@ -11,25 +12,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
+use tokio::task::spawn_blocking;
 
-use super::s3::{self, Retry};
+use super::s3::{self, Bucket, Retry};
 use crate::cli::exit::{Exit, Failure};
 
 /// The bytes for which a reply of unknown size gets time.
 const REPLY_SIZE: u64 = 8 << 20;
+/// Up to this many objects are deleted at a time, each with its own request.
+const DELETION_COUNT_MAX: usize = 16;
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Store {
     location: String,
     objects: Arc<dyn ObjectStore>,
-    /// `None` for a directory.
-    retry: Option<Arc<Retry>>,
-    /// `None` for S3.
-    root: Option<PathBuf>,
+    place: Place,
+}
+
+#[derive(Clone)]
+enum Place {
+    /// Without links, so that all requests go to one directory.
+    Directory(PathBuf),
+    Bucket(Arc<Bucket>),
 }
 
 impl fmt::Display for Store {
@@ -49,25 +57,31 @@ impl Store {
         creates: bool,
         retry: Retry,
     ) -> Result<Self, Failure> {
-        let (objects, retry, root) = match location.split_once("://") {
-            Some((scheme, path)) if scheme.eq_ignore_ascii_case("s3") => {
-                (s3::open(path, &retry).await?, Some(Arc::new(retry)), None)
+        let (objects, place): (Arc<dyn ObjectStore>, _) = match bucket_path(location) {
+            Some(path) => {
+                let bucket = s3::open(path, retry).await?;
+                (Arc::new(bucket.objects()), Place::Bucket(bucket.into()))
             }
-            // What an earlier release has written there can still be read.
-            _ if !creates && std::path::Path::new(location).is_dir() => {
-                (open_directory(location, false)?, None, Some(location))
-            }
-            _ => {
-                let path = directory(location)?;
-                (open_directory(path, creates)?, None, Some(path))
+            None => {
+                let location = location.to_owned();
+                // A mount may hang.
+                let opened = spawn_blocking(move || open_directory(&location, creates)).await;
+                let (files, root) = opened.map_err(|it| Failure::new(Exit::Internal, it))??;
+                (Arc::new(files), Place::Directory(root))
             }
         };
         Ok(Self {
             location: location.to_owned(),
             objects,
-            retry,
-            root: root.map(PathBuf::from),
+            place,
         })
+    }
+
+    fn bucket(&self) -> Option<&Bucket> {
+        match &self.place {
+            Place::Bucket(bucket) => Some(bucket),
+            Place::Directory(_) => None,
+        }
     }
 
     /// Sends a request that moves about `size` bytes.
@@ -75,8 +89,8 @@ impl Store {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        match &self.retry {
-            Some(retry) => retry.run(size, request).await,
+        match self.bucket() {
+            Some(bucket) => bucket.retry.run(size, request).await,
             None => request().await,
         }
     }
@@ -96,7 +110,7 @@ impl Store {
         };
         // Some stores lack conditional writes, and some file systems lack hard links.
         let is_taken = matches!(error, Error::AlreadyExists { .. });
-        if !is_taken && self.retry.is_some() && !s3::is_unsupported(&error) {
+        if !is_taken && self.bucket().is_some() && !s3::is_unsupported(&error) {
             return Err(self.failure("write to", &error));
         }
         match self.read(name).await {
@@ -142,63 +156,86 @@ impl Store {
         result.map_err(|it| self.failure("read from", &it))
     }
 
+    /// `None` if the object is missing. Unlike a listing, this does not lag in any store.
+    pub(super) async fn head(&self, name: &str) -> Result<Option<ObjectMeta>, Failure> {
+        let path = Path::from(name);
+        match self.send(0, || self.objects.head(&path)).await {
+            Err(Error::NotFound { .. }) => Ok(None),
+            found => found.map(Some).map_err(|it| self.failure("read from", &it)),
+        }
+    }
+
     /// The names of a folder's objects and folders.
     pub(super) async fn list(&self, folder: &str) -> Result<Vec<String>, Failure> {
-        if let Some(names) = self.in_directory("list", files::list, folder).await {
-            return names;
+        match &self.place {
+            Place::Directory(root) => self.in_directory("list", root, files::list, folder).await,
+            Place::Bucket(bucket) => {
+                let listed = bucket
+                    .list(folder, false)
+                    .await
+                    .map_err(|it| self.failure("list", &it))?;
+                Ok(listed.into_iter().map(|it| it.0).collect())
+            }
         }
-        // The listing of a log's objects can have many pages.
-        let size = if folder.contains("logs/") {
-            REPLY_SIZE
-        } else {
-            0
-        };
-        let folder = Path::from(folder);
-        let listed = self.send(size, || self.objects.list_with_delimiter(Some(&folder)));
-        let listed = listed.await.map_err(|it| self.failure("list", &it))?;
-        let paths = (listed.objects.iter().map(|it| &it.location)).chain(&listed.common_prefixes);
-        Ok(paths.filter_map(Path::filename).map(String::from).collect())
     }
 
     /// The sizes of all objects below a folder, by their full names.
     pub(super) async fn sizes(&self, folder: &str) -> Result<BTreeMap<String, u64>, Failure> {
-        if let Some(sizes) = self.in_directory("list", files::sizes, folder).await {
-            return sizes;
+        match &self.place {
+            Place::Directory(root) => self.in_directory("list", root, files::sizes, folder).await,
+            Place::Bucket(bucket) => {
+                let listed = bucket
+                    .list(folder, true)
+                    .await
+                    .map_err(|it| self.failure("list", &it))?;
+                Ok(listed
+                    .into_iter()
+                    .map(|(name, size)| (format!("{folder}/{name}"), size))
+                    .collect())
+            }
         }
-        let folder = Path::from(folder);
-        let list = || {
-            let objects = self.objects.list(Some(&folder));
-            (objects.map_ok(|it| (it.location.to_string(), it.size))).try_collect()
+    }
+
+    /// Deletes those of the objects and empty folders that exist, in any order.
+    pub(super) async fn delete(&self, names: &[String]) -> Result<(), Failure> {
+        let bucket = match &self.place {
+            Place::Directory(root) => {
+                return self
+                    .in_directory("delete from", root, files::delete, names)
+                    .await;
+            }
+            Place::Bucket(bucket) => bucket,
         };
-        let listed = self.send(REPLY_SIZE, list).await;
-        listed.map_err(|it| self.failure("list", &it))
+        if names.len() > DELETION_COUNT_MAX && bucket.delete_in_bulk(names).await.is_ok() {
+            return Ok(());
+        }
+        let deletions = stream::iter(names).map(|name| async {
+            let path = Path::from(name.as_str());
+            match self.send(0, || self.objects.delete(&path)).await {
+                Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
+                Err(error) => Err(self.failure("delete from", &error)),
+            }
+        });
+        deletions
+            .buffer_unordered(DELETION_COUNT_MAX)
+            .try_collect()
+            .await
     }
 
-    /// Deletes an object or an empty folder, if it exists.
-    pub(super) async fn delete(&self, name: &str) -> Result<(), Failure> {
-        if let Some(result) = self.in_directory("delete from", files::delete, name).await {
-            return result;
-        }
-        let path = Path::from(name);
-        match self.send(0, || self.objects.delete(&path)).await {
-            Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failure("delete from", &error)),
-        }
-    }
-
-    /// `None` for S3.
-    async fn in_directory<T: Send + 'static>(
+    async fn in_directory<A, T: Send + 'static>(
         &self,
         verb: &str,
-        work: fn(&std::path::Path, &str) -> std::io::Result<T>,
-        name: &str,
-    ) -> Option<Result<T, Failure>> {
-        let (root, name) = (self.root.clone()?, name.to_owned());
-        let result = tokio::task::spawn_blocking(move || work(&root, &name)).await;
+        root: &std::path::Path,
+        work: fn(&std::path::Path, &A) -> std::io::Result<T>,
+        argument: &A,
+    ) -> Result<T, Failure>
+    where
+        A: ToOwned<Owned: Send> + ?Sized + 'static,
+    {
+        let (root, argument) = (root.to_owned(), argument.to_owned());
+        let result = spawn_blocking(move || work(&root, argument.borrow())).await;
         let result = result.map_err(std::io::Error::other).flatten();
-        Some(
-            result.map_err(|it| Failure::new(Exit::Refused, format!("cannot {verb} {self}: {it}"))),
-        )
+        result.map_err(|it| Failure::new(Exit::Refused, format!("cannot {verb} {self}: {it}")))
     }
 
     pub(super) fn damaged(&self, name: &str, what: &str) -> Failure {
@@ -211,11 +248,17 @@ impl Store {
     fn failure(&self, verb: &str, error: &Error) -> Failure {
         let (exit, detail, fix) = s3::explain(error);
         let cause = format!("cannot {verb} {self}: {detail}");
-        match self.retry {
+        match self.bucket() {
             Some(_) => Failure::new(exit, cause).fix(fix),
             None => Failure::new(Exit::Refused, cause),
         }
     }
+}
+
+/// `BUCKET/PREFIX`, if the location is in S3.
+pub(super) fn bucket_path(location: &str) -> Option<&str> {
+    let (scheme, path) = location.split_once("://")?;
+    scheme.eq_ignore_ascii_case("s3").then_some(path)
 }
 
 /// The path of a local directory. What looks like a remote location is refused, so that the only backup
@@ -238,7 +281,12 @@ pub(super) fn directory(location: &str) -> Result<&str, Failure> {
     Err(Failure::new(Exit::Usage, cause).fix(fix))
 }
 
-fn open_directory(path: &str, creates: bool) -> Result<Arc<dyn ObjectStore>, Failure> {
+fn open_directory(location: &str, creates: bool) -> Result<(LocalFileSystem, PathBuf), Failure> {
+    let path = match !creates && std::path::Path::new(location).is_dir() {
+        // What an earlier release has written there can still be read.
+        true => location,
+        false => directory(location)?,
+    };
     let refused = |why: &dyn fmt::Display| Failure::new(Exit::Refused, format!("{path}: {why}"));
     if creates {
         // A backup has all records, and the verifiers of passwords.
@@ -247,8 +295,9 @@ fn open_directory(path: &str, creates: bool) -> Result<Arc<dyn ObjectStore>, Fai
         created.map_err(|it| refused(&it))?;
     }
     std::fs::read_dir(path).map_err(|it| refused(&it))?;
-    let directory = LocalFileSystem::new_with_prefix(path).map_err(|it| refused(&it))?;
-    Ok(Arc::new(directory.with_fsync(true)))
+    let root = std::fs::canonicalize(path).map_err(|it| refused(&it))?;
+    let files = LocalFileSystem::new_with_prefix(&root).map_err(|it| refused(&it))?;
+    Ok((files.with_fsync(true), root))
 }
 
 #[cfg(test)]

@@ -54,6 +54,9 @@ enum Subcommand {
         /// Write to the archive although another copy of this cluster has used it
         #[arg(long, group = "setting")]
         take_over_archive: bool,
+        /// Give up the records that are only in the present archive, and continue in a new folder at --archive
+        #[arg(long, requires = "archive", conflicts_with = "take_over_archive")]
+        abandon_archive: bool,
         #[command(flatten)]
         flags: Flags,
     },
@@ -101,9 +104,19 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             move_rate_limit,
             archive,
             take_over_archive,
+            abandon_archive,
             flags,
         } => {
-            let archive = archive.as_deref().map(normalise).transpose()?;
+            let mut archive = archive.as_deref().map(normalise).transpose()?;
+            // A copy of a cluster cannot set the location that it has before it has taken that over.
+            if take_over_archive && archive.is_some() && archive == overview(&client).await?.archive
+            {
+                archive = None;
+            }
+            let (id, replacement) = (
+                ringwood_net::clock::random_u64(),
+                archive.take_if(|_| abandon_archive),
+            );
             if let Some(count) = shards {
                 let started = wait_until(global, async || {
                     // A node's settings are those at the time of connecting.
@@ -131,10 +144,19 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 move_rate_limit.map(Change::LimitMoveRate),
                 replace_dead_after.map(Change::ReplaceDeadAfter),
                 heal_after.map(Change::HealAfter),
-                archive.map(|it| Change::SetArchive(it, ringwood_net::clock::random_u64())),
+                archive.map(|it| Change::SetArchive(it, id)),
             ];
             for change in changes.into_iter().flatten() {
                 flags.run(&client, change, Ask::OnTerminal, global).await?;
+            }
+            if let Some(location) = replacement {
+                (flags.run(
+                    &client,
+                    Change::AbandonArchive(location, id),
+                    Ask::Always,
+                    global,
+                ))
+                .await?;
             }
             if take_over_archive {
                 (flags.run(&client, Change::TakeOverArchive, Ask::Always, global)).await?;

@@ -98,6 +98,48 @@ fn limits(options: &LogOptions) -> [Option<u64>; 2] {
     ["retain_seconds", "retain_bytes"].map(|it| sent[it].as_u64().filter(|it| *it != u64::MAX))
 }
 
+/// Names the offsets that are only in the archive.
+async fn add_abandoned(client: &Client, plan: &mut Plan) {
+    let (Ok(overview), Ok(parts), Ok(sizes)) = tokio::join!(
+        client.overview(),
+        client.archived_parts(),
+        client.log_sizes()
+    ) else {
+        return plan
+            .warnings
+            .push("the logs could not be read, so the lost offsets are unknown".into());
+    };
+    let tiered = overview.logs.iter().filter(|it| it.tiering.has_been_on());
+    let starts = stream::iter(tiered).map(async |log| (log, client.start_offset(&log.name).await));
+    let mut starts = pin!(starts.buffered(PARALLEL_COUNT));
+    while let Some((log, start)) = starts.next().await {
+        let name = &log.name;
+        let Some(start) = start.ok().filter(|_| sizes.contains_key(name)) else {
+            (plan.warnings).push(format!(
+                "{name} could not be read, so its lost offsets are unknown"
+            ));
+            continue;
+        };
+        let Some(part) = parts.get(name) else {
+            continue;
+        };
+        if start < part.local_start {
+            plan.steps.push(format!(
+                "lose offsets {start} to {} of {name}",
+                part.local_start - 1
+            ));
+        }
+        let has_limit = log.tiering.local().is_some_and(|it| it != <_>::default());
+        if has_limit && part.local_start < part.end {
+            plan.warnings.push(format!(
+                "{name} also loses those of offsets {} to {} that its local limit removes before the change; --tier=off stops that",
+                part.local_start,
+                part.end - 1
+            ));
+        }
+    }
+}
+
 /// Adds what the catalog's plan does not know.
 pub(super) async fn add(client: &Client, change: &Change, plan: &mut Plan) {
     let (names, limits) = match change {
@@ -107,6 +149,7 @@ pub(super) async fn add(client: &Client, change: &Change, plan: &mut Plan) {
         {
             (names, Some(limits(options)))
         }
+        Change::AbandonArchive(..) => return add_abandoned(client, plan).await,
         Change::SetShards(_) => {
             return plan.warnings.push(
                 "a node with too few --cpus for them leaves the new shards unpinned, and one with too little \

@@ -50,8 +50,7 @@ pub(super) async fn list(store: &Store, is_long: bool, global: &Global) -> Resul
     for id in ids.iter().copied().chain(unfinished) {
         let (manifest, damage) = match inventory.load(id).await {
             Ok(it) => {
-                let damage =
-                    (it.logs.iter()).find_map(|(group, copy)| sizes.damage(store, *group, copy));
+                let damage = sizes.first_damage(store, &it).await?;
                 (Some(it), damage)
             }
             Err(it) if matches!(it.exit(), Exit::Unhealthy | Exit::Refused) => {

@@ -36,6 +36,11 @@ pub(crate) enum Fault {
 pub(crate) struct State {
     objects: BTreeMap<String, Vec<u8>>,
     requests: Vec<Request>,
+    /// A page of a listing has one object.
+    has_small_pages: bool,
+    /// Listings show only these objects.
+    listed: Option<Vec<String>>,
+    is_versioned: bool,
 }
 
 type Rule = dyn FnMut(&Request, &mut State) -> Option<Fault> + Send;
@@ -144,12 +149,31 @@ impl State {
         let plain = |body: &[u8]| (200, String::new(), body.to_vec());
         if let Some((_, prefix)) = request.path.split_once("prefix=") {
             let prefix = format!("/b/{}", prefix.split('&').next().unwrap());
-            let found = self.objects.iter().filter(|it| it.0.starts_with(&prefix));
-            let found = String::from_iter(found.map(|(path, bytes)| {
+            let after = request.path.split_once("continuation-token=");
+            let after = after.map_or("", |it| it.1.split('&').next().unwrap());
+            let found = self.objects.iter().filter(|(path, _)| {
+                let is_listed = self.listed.as_ref().is_none_or(|it| it.contains(path));
+                path.starts_with(&prefix) && path.as_str() > after && is_listed
+            });
+            let found =
+                Vec::from_iter(found.take(if self.has_small_pages { 1 } else { usize::MAX }));
+            let last = found.last().filter(|_| self.has_small_pages);
+            let token = last.map_or(String::new(), |it| {
+                format!("<NextContinuationToken>{}</NextContinuationToken>", it.0)
+            });
+            let found = String::from_iter(found.into_iter().map(|(path, bytes)| {
                 let (key, size, time) = (&path[3..], bytes.len(), "2020-01-01T00:00:00Z");
                 format!("<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>{time}</LastModified></Contents>")
             }));
-            return plain(format!("<ListBucketResult>{found}</ListBucketResult>").as_bytes());
+            return plain(
+                format!("<ListBucketResult>{found}{token}</ListBucketResult>").as_bytes(),
+            );
+        }
+        if request.path.starts_with("/b?delete") {
+            let keys = String::from_utf8_lossy(&request.body);
+            self.objects
+                .retain(|path, _| !keys.contains(&format!("<Key>{}<", &path[3..])));
+            return plain(b"<DeleteResult><Deleted><Key>k</Key></Deleted></DeleteResult>");
         }
         let Some(key) = request.path.starts_with("/b/").then_some(&request.path) else {
             let is_name = request.path.ends_with('/') || request.method == "PUT";
@@ -163,7 +187,14 @@ impl State {
                 self.objects.insert(request.path, request.body);
                 plain(b"")
             }
+            ("DELETE", _) => {
+                self.objects.remove(key);
+                plain(b"")
+            }
             (_, None) => refusal(404, "NoSuchKey"),
+            ("HEAD", Some(bytes)) if self.is_versioned => {
+                (200, "x-amz-version-id: 1\r\n".into(), bytes.clone())
+            }
             (_, Some(bytes)) => match request.header("range: bytes=") {
                 None => plain(bytes),
                 Some(range) => {
@@ -181,13 +212,9 @@ impl State {
 fn a_log_is_archived_although_listings_take_seconds() {
     let is_slow = Arc::new(AtomicBool::new(false));
     let delays = Arc::clone(&is_slow);
-    let mock = Mock::start(move |request, state| match &*request.method {
-        "DELETE" => state
-            .objects
-            .remove(&request.path)
-            .map(|_| Fault::Refuse(200, "")),
-        _ => (delays.load(Ordering::Relaxed) && request.path.contains("claims"))
-            .then_some(Fault::Delay(Duration::from_millis(3200))),
+    let mock = Mock::start(move |request, _| {
+        (delays.load(Ordering::Relaxed) && request.path.contains("prefix="))
+            .then_some(Fault::Delay(Duration::from_millis(3200)))
     });
     let mut fleet = Fleet::init(1, "--logs a --shards 1");
     skip_journal_fill(&fleet.dir("n1"));
@@ -200,6 +227,95 @@ fn a_log_is_archived_although_listings_take_seconds() {
     fleet.feed("append a", "a\n");
     fleet.await_eviction("a");
     assert_eq!(fleet.run("read a"), "a\n");
+}
+
+#[test]
+fn a_node_reads_its_file_of_credentials_again() {
+    let mock = Mock::start(|request, state| {
+        let is_revoked =
+            state.objects.contains_key("revoked") && request.headers.contains("credential=old/");
+        is_revoked.then_some(Fault::Refuse(403, "InvalidAccessKeyId"))
+    });
+    let mut fleet = Fleet::init(1, "--logs a --shards 1");
+    let file = fleet.dir("credentials");
+    let write = |key| {
+        let profile = format!("[default]\naws_access_key_id={key}\naws_secret_access_key=s");
+        std::fs::write(&file, profile).unwrap();
+    };
+    write("old");
+    skip_journal_fill(&fleet.dir("n1"));
+    let mut serve = mock.configure(fleet.command("serve n1 --spin never"));
+    fleet.running.insert(
+        "n1".into(),
+        start(serve.env("AWS_SHARED_CREDENTIALS_FILE", &file)),
+    );
+    fleet.set_archive("s3://b");
+    fleet.run("log alter a --tier --local-retain-for 0s");
+    for _ in 0..2 {
+        fleet.feed("append a", "a\n");
+        fleet.await_eviction("a");
+        write("new");
+        mock.shared
+            .lock()
+            .unwrap()
+            .0
+            .objects
+            .insert("revoked".into(), Vec::new());
+    }
+}
+
+#[test]
+fn listings_may_fail_and_lag_and_prune_deletes_in_bulk_and_reports_versions() {
+    let names = Vec::from_iter((0..20).map(|it| format!("a{it}")));
+    let fleet = Fleet::start(1, &format!("--logs {} --shards 1", names.join(",")));
+    names
+        .iter()
+        .for_each(|it| drop(fleet.feed(&format!("append {it}"), "a\n")));
+    let mut count = 0;
+    let mock = Mock::start(move |request, _| {
+        count += u32::from(request.path.contains("prefix="));
+        (request.path.contains("prefix=") && count % 10 == 0)
+            .then_some(Fault::Refuse(503, "SlowDown"))
+    });
+    let change = |change: &dyn Fn(&mut State)| change(&mut mock.shared.lock().unwrap().0);
+    let run = |verb, args: &str| {
+        succeed(
+            &mut mock.backup(&fleet, verb, &format!("{args} -o json --timeout 3s")),
+            "",
+        )
+    };
+    change(&|it| it.listed = Some(Vec::new()));
+    run("create", "");
+    change(&|it| {
+        it.listed = Some(
+            it.objects
+                .keys()
+                .filter(|it| it.contains("manifests"))
+                .cloned()
+                .collect(),
+        )
+    });
+    assert!(!run("create", "").contains("missing"));
+    change(&|it| (it.listed, it.has_small_pages) = (None, true));
+    run("create", "");
+    run("create", "--full");
+    assert!(!run("prune", "--keep 1 --dry-run").contains("versions"));
+    change(&|it| it.is_versioned = true);
+    mock.take_requests();
+    assert!(run("prune", "--keep 1").contains("frees no space"));
+    let requests = mock.take_requests();
+    assert!(
+        requests
+            .iter()
+            .all(|it| it.method != "DELETE" || it.path.contains("manifests"))
+    );
+    change(&|it| {
+        assert_eq!(
+            it.objects.keys().filter(|it| it.contains("logs/")).count(),
+            20
+        )
+    });
+    run("verify", "");
 }
 
 #[test]

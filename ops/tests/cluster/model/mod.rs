@@ -58,7 +58,7 @@ struct Mix {
     upgrade: Option<&'static str>,
     /// Some records span several blocks.
     large: bool,
-    /// Some topics are tiered, and their archive has outages.
+    /// Some topics are tiered, and their archive has outages, moves and is abandoned.
     tiering: bool,
     kills: bool,
     pauses: bool,

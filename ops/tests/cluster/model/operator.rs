@@ -13,7 +13,7 @@ use kafka_protocol::messages::MetadataRequest;
 use ringwood_testing::file_system::Frozen;
 use ringwood_testing::kafka::Raw;
 use ringwood_testing::{
-    HANG_TIMEOUT, current, eventually, feed, json, stderr, tempdir, unused_address,
+    HANG_TIMEOUT, command, current, eventually, feed, json, stderr, tempdir, unused_address,
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -27,8 +27,9 @@ use super::native::Session;
 use super::reference::{Log, Reference};
 use super::settings::Settings;
 use super::{DURATION, Era, LOGS, TOPICS, World, audit, lock};
+use crate::backup::stores::Location;
 use crate::kafka::placement::{describe, reassign, reassignments};
-use crate::tiering::Outage;
+use crate::tiering::{Outage, point};
 
 enum Fault {
     Killed(String),
@@ -54,6 +55,8 @@ pub(super) struct Operator<'a> {
     /// The nodes that still run the older release.
     old_nodes: Vec<String>,
     home: TempDir,
+    /// The archive's location, which is a link, and the number of the volume behind it.
+    archive: Option<(PathBuf, u32)>,
     running_backup: Option<JoinHandle<Result<Backup, String>>>,
     /// Those of the present cluster and topics.
     backups: Vec<Backup>,
@@ -70,6 +73,7 @@ impl<'a> Operator<'a> {
             rng,
             fault: None,
             home: tempdir(),
+            archive: None,
             running_backup: None,
             backups: Vec::new(),
             access: Access::new(<_>::default()),
@@ -129,10 +133,76 @@ impl<'a> Operator<'a> {
 
     /// A restored cluster uses the same location as the lost one.
     fn set_archive(&mut self) {
-        self.run(&format!(
-            "cluster set --archive {}/archive",
-            self.home.path().display()
-        ));
+        let link = match self.archive.clone() {
+            Some((link, _)) => link,
+            None => self.use_volume("archive", 0),
+        };
+        self.run(&format!("cluster set --archive {}", link.display()));
+    }
+
+    fn volume(&self, number: u32) -> PathBuf {
+        self.home.path().join(format!("volume-{number}"))
+    }
+
+    fn use_volume(&mut self, link: &str, number: u32) -> PathBuf {
+        let link = self.home.path().join(link);
+        point(&link, &self.volume(number));
+        self.archive.insert((link, number)).0.clone()
+    }
+
+    /// Pauses the uploads, and moves the archive to a new volume or abandons it. The old volume is then lost.
+    fn replace_archive(&mut self) {
+        let Some((link, number)) = self.archive.clone() else {
+            return;
+        };
+        self.heal();
+        let (world, old, new) = (self.world, self.volume(number), self.volume(number + 1));
+        let settings =
+            TOPICS.map(|(topic, logs)| (topic, logs, world.reference().log(logs[0]).settings()));
+        let tiered = Vec::from_iter(settings.into_iter().filter(|it| it.2.tiering.is_some()));
+        for &(topic, logs, mut settings) in &tiered {
+            settings.tiering.iter_mut().for_each(|it| it.2 = true);
+            self.alter(topic, logs, settings);
+        }
+        eventually("the uploads have ended", || {
+            let before = old.list(".");
+            std::thread::sleep(Duration::from_secs(2));
+            old.list(".").iter().all(|it| before.contains(it))
+        });
+        let name = match self.rng.bool() {
+            true => link.file_name().unwrap().display().to_string(),
+            false => format!("archive-{number}"),
+        };
+        if self.rng.u8(..3) == 0 {
+            world.note(format_args!("abandon the archive for {name}"));
+            let link = self.use_volume(&name, number + 1);
+            let abandon = format!("cluster set --archive {} --abandon-archive", link.display());
+            let plan = world.persist("the plan", |_| {
+                let plan = self.cluster.fleet().run(&format!("{abandon} --dry-run"));
+                (!plan.contains("unknown"))
+                    .then(|| plan.clone())
+                    .ok_or(plan)
+            });
+            for (_, lost) in plan.lines().filter_map(|it| it.split_once("lose offsets ")) {
+                let words = Vec::from_iter(lost.split(' '));
+                let mut reference = world.reference();
+                let log = reference.log(words[4]);
+                log.trimmed_to = log.trimmed_to.max(words[2].parse::<u64>().unwrap() + 1);
+            }
+            self.run(&format!("{abandon} --yes"));
+        } else {
+            world.note(format_args!("move the archive to {name}"));
+            // Objects that are deleted meanwhile make it fail.
+            feed(command("cp", "-a").arg(&old).arg(&new), b"");
+            self.use_volume(&name, number + 1);
+            self.set_archive();
+        }
+        eventually("the old volume is lost", || {
+            std::fs::remove_dir_all(&old).is_ok()
+        });
+        for (topic, logs, settings) in tiered {
+            self.alter(topic, logs, settings);
+        }
     }
 
     /// It runs beside a backup.
@@ -158,7 +228,7 @@ impl<'a> Operator<'a> {
                 self.heal();
             }
             let is_new = self.old_nodes.is_empty();
-            match self.rng.u8(..23) {
+            match self.rng.u8(..25) {
                 _ if is_new && disaster_at.take_if(|it| began.elapsed() > *it).is_some() => {
                     self.lose_and_restore();
                 }
@@ -178,6 +248,7 @@ impl<'a> Operator<'a> {
                 17 if is_new => self.reassign(),
                 18 | 19 => self.move_coordinator(),
                 20 if is_new && !mix.full_disks && self.fault.is_none() => self.flood(),
+                23.. if is_new && binary() == current() => self.replace_archive(),
                 20.. => self.change_access(),
                 _ => {}
             }
@@ -247,13 +318,10 @@ impl<'a> Operator<'a> {
                 let disks = self.rng.choose_multiple(&self.cluster.nodes.disks, count);
                 Some(Fault::Filled(disks.iter().map(|it| it.fill()).collect()))
             }
-            _ if self.home.path().join("archive").is_dir() => {
+            _ => self.archive.as_ref().map(|(link, _)| {
                 self.world.note("take the archive away");
-                Some(Fault::Archive(Outage::of(
-                    &self.home.path().join("archive"),
-                )))
-            }
-            _ => None,
+                Fault::Archive(Outage::of(link))
+            }),
         };
     }
 

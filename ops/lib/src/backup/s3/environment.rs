@@ -101,14 +101,28 @@ impl Environment {
         Ok((all.into_iter()).fold(options, ClientOptions::with_root_certificate))
     }
 
-    /// Takes the keys of a profile in the file of credentials.
-    fn load_profile(&mut self) -> Result<(), Failure> {
+    /// The files that [`configure`](Self::configure) reads.
+    pub(super) fn files(&self) -> Vec<PathBuf> {
+        let uses_profile = self.source().is_ok_and(|it| it == [PROFILE]);
+        let bundle = self.get("AWS_CA_BUNDLE").map(PathBuf::from);
+        bundle
+            .into_iter()
+            .chain(uses_profile.then(|| self.profiles()))
+            .collect()
+    }
+
+    fn profiles(&self) -> PathBuf {
         let home = || {
             std::env::home_dir()
                 .unwrap_or_default()
                 .join(".aws/credentials")
         };
-        let path = self.get(PROFILES).map_or_else(home, PathBuf::from);
+        self.get(PROFILES).map_or_else(home, PathBuf::from)
+    }
+
+    /// Takes the keys of a profile in the file of credentials.
+    fn load_profile(&mut self) -> Result<(), Failure> {
+        let path = self.profiles();
         let (name, text) = (
             self.get(PROFILE).unwrap_or("default"),
             std::fs::read_to_string(&path),

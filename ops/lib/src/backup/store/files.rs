@@ -1,6 +1,6 @@
 //! Lists and deletes in a directory. `object_store` hides the files `NAME#N` that its unfinished writes leave.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirEntry};
 use std::io::{ErrorKind, Result};
 use std::path::Path;
@@ -34,17 +34,20 @@ pub(super) fn sizes(root: &Path, folder: &str) -> Result<BTreeMap<String, u64>> 
     Ok(all)
 }
 
-/// The deletion is durable, so that a manifest cannot return without its objects.
-pub(super) fn delete(root: &Path, name: &str) -> Result<()> {
-    let path = root.join(name);
-    let deleted = match path.is_dir() {
-        true => fs::remove_dir(&path),
-        false => fs::remove_file(&path),
-    };
-    match deleted {
-        Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => Ok(()),
-        deleted => or_empty(
-            deleted.and_then(|()| fs::File::open(path.parent().unwrap_or(root))?.sync_all()),
-        ),
+/// The deletions are durable, so that a manifest cannot return without its objects.
+pub(super) fn delete(root: &Path, names: &[String]) -> Result<()> {
+    let mut folders = BTreeSet::new();
+    for path in names.iter().map(|it| root.join(it)) {
+        let deleted = match path.is_dir() {
+            true => fs::remove_dir(&path),
+            false => fs::remove_file(&path),
+        };
+        match deleted {
+            Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {}
+            deleted => or_empty(deleted)?,
+        }
+        folders.insert(path.parent().unwrap_or(root).to_owned());
     }
+    let sync = |folder| or_empty(fs::File::open(folder).and_then(|it| it.sync_all()));
+    folders.into_iter().try_for_each(sync)
 }

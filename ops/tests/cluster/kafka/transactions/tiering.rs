@@ -1,12 +1,13 @@
-//! A tiered topic with transactions, through an outage of its archive and a restore from a backup.
+//! A tiered topic with transactions, through an outage of its archive, damage there, and restores.
 
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::ListOffsetsRequest;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use ringwood_testing::eventually;
 use ringwood_testing::kafka::{create_topic, fetch, record, records, text};
+use ringwood_testing::{Fleet, eventually};
 
 use super::{Brokers, LONG_TIMEOUT_MS, Producer};
+use crate::backup::stores::Location;
 use crate::tiering::Outage;
 
 #[test]
@@ -91,4 +92,56 @@ fn committed_reads_cross_the_archive_and_an_outage_resets_no_consumer() {
     producer.end(&brokers, true).unwrap();
     evict(&brokers);
     brokers.assert_committed("first later");
+}
+
+#[test]
+fn a_topic_is_read_around_lost_objects_and_restored_from_its_archive_alone() {
+    let brokers = Brokers::start(1, "");
+    let (fleet, archive) = (&brokers.fleet, brokers.fleet.dir("archive"));
+    fleet.set_archive(archive.display());
+    let tiered = [
+        ("remote.storage.enable", "true"),
+        ("local.retention.ms", "2"),
+    ];
+    brokers.connect("n1").create("t", 3, 1, &tiered);
+    let evict = || (0..3).for_each(|it| fleet.await_eviction(&format!("t-{it}")));
+    let mut producer = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
+    producer.begin(&brokers, "first", 1);
+    evict();
+    producer.end(&brokers, true).unwrap();
+    evict();
+    producer.begin(&brokers, "aborted", 2);
+    evict();
+    producer.end(&brokers, false).unwrap();
+    evict();
+    producer.begin(&brokers, "undecided", 3);
+    evict();
+
+    let other = Fleet::start(1, "--logs a");
+    let restore = format!("backup restore-log {} t --from-archive", archive.display());
+    other.run(&restore);
+    for log in ["t-0", "t-1", "t-2"] {
+        other.feed(&format!("append {log}"), "later\n");
+        assert_eq!(other.run(&format!("read {log}")), "first\nlater\n");
+        assert_eq!(other.run(&format!("read {log} --from 6")), "later\n");
+    }
+    assert_eq!(
+        other.json("topic describe t")["settings"]["local.retention.ms"],
+        "2"
+    );
+
+    // The aborted transaction is lost. The search for aborts would begin at its marker.
+    for name in archive.list(".") {
+        if name.contains("/0000000002-3-") || name.contains("/0000000003-4-") {
+            std::fs::remove_file(archive.join(name)).unwrap();
+        }
+    }
+    assert_eq!(fleet.run("read t-0 -n 1"), "first\n");
+    let report = other.json(&format!("{restore} --as u"));
+    assert!(
+        report["warnings"]
+            .to_string()
+            .contains("below 4 are left out"),
+        "{report}"
+    );
 }

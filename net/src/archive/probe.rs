@@ -1,0 +1,144 @@
+//! Checks a store for `cluster set`, and finds out whether a node is cut off from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use ringwood_core::archive::Name;
+use ringwood_core::id::{GroupId, NodeId};
+use ringwood_core::topology::{Archive, Claim};
+use tokio::sync::Semaphore;
+
+use super::store::Folder;
+
+/// The retries of a request, and the time for a check of a few. Another node waits two seconds for one.
+const RETRY_TIME: Duration = Duration::from_millis(800);
+const TIMEOUT: Duration = Duration::from_millis(1800);
+const PARALLEL_COUNT_MAX: usize = 64;
+/// Lets nodes probe a folder that has lost its claims. No cluster commits it, so none uploads there.
+const PLACEHOLDER: Claim = Claim {
+    number: 0,
+    random: 1,
+};
+
+async fn in_time<T>(
+    location: &str,
+    check: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    let result = tokio::time::timeout(TIMEOUT, check).await;
+    result.unwrap_or_else(|_| Err(format!("{location} did not answer in time")))
+}
+
+/// Checks that this node finds the cluster's folder, and may write, read and delete there. Returns the newest claim.
+pub(crate) async fn probe(location: &str, id: u64, me: NodeId) -> Result<Claim, String> {
+    // A request to a mount that hangs keeps its thread, so probes must not pile up.
+    static RUNNING: Semaphore = Semaphore::const_new(8);
+    let (permit, path) = (RUNNING.try_acquire(), location.to_owned());
+    let permit = permit.map_err(|_| format!("{location} does not answer"))?;
+    let probe = tokio::task::spawn_local(async move {
+        let (_permit, folder) = (permit, Folder::open(&path, id, false, RETRY_TIME).await?);
+        let (newest, _) = folder.claims().await?;
+        folder.store.put(folder.probe(me), vec![0]).await?;
+        folder.has(folder.probe(me)).await?;
+        folder.store.delete(vec![folder.probe(me)]).await?;
+        Ok(newest)
+    });
+    in_time(location, async {
+        probe.await.map_err(|it| it.to_string())?
+    })
+    .await
+}
+
+impl Folder {
+    pub(crate) async fn for_checks(location: &str, id: u64, creates: bool) -> Result<Self, String> {
+        in_time(location, Self::open(location, id, creates, RETRY_TIME)).await
+    }
+
+    /// The archive's folder, if it answers and has a claim.
+    pub(crate) async fn if_present(archive: &Archive) -> Option<Self> {
+        let it = Self::for_checks(&archive.location, archive.id, false)
+            .await
+            .ok()?;
+        it.newest_claim().await.ok().map(|_| it)
+    }
+
+    pub(crate) async fn newest_claim(&self) -> Result<Claim, String> {
+        Ok(in_time(&self.location, self.claims()).await?.0)
+    }
+
+    fn probe(&self, node: NodeId) -> String {
+        self.path(format_args!("probe-{}", node.0))
+    }
+
+    /// Writes a claim if there is none, and for each node the object that its [`probe`] deletes.
+    pub(crate) async fn prepare_probes(
+        &self,
+        nodes: &[NodeId],
+        is_used: bool,
+    ) -> Result<(), String> {
+        in_time(&self.location, async {
+            if self.list_claims().await?.is_empty() {
+                self.put_claim(if is_used {
+                    PLACEHOLDER
+                } else {
+                    Claim::default()
+                })
+                .await?;
+            }
+            let puts = stream::iter(nodes).map(|it| self.store.put(self.probe(*it), vec![0]));
+            puts.buffer_unordered(PARALLEL_COUNT_MAX)
+                .try_collect()
+                .await
+        })
+        .await
+    }
+
+    /// Whether the node has probed this very store, and not a copy under the same name.
+    pub(crate) async fn is_probed_by(&self, node: NodeId) -> Result<bool, String> {
+        Ok(!in_time(&self.location, self.has(self.probe(node))).await?)
+    }
+
+    /// Makes a copy of the archive usable, whose own claims have been replaced since it was made.
+    pub(crate) async fn adopt(&self, archive: &Archive) -> Result<(), String> {
+        in_time(&self.location, async {
+            self.put_claim(archive.claims.last().copied().unwrap_or_default())
+                .await?;
+            self.store.delete(vec![self.claim(PLACEHOLDER)]).await
+        })
+        .await
+    }
+
+    /// Checks that it has the records of these logs up to their archived ends, and all their objects in `old`.
+    pub(crate) async fn check_objects(
+        &self,
+        ends: &BTreeMap<GroupId, u64>,
+        old: Option<&Self>,
+    ) -> Result<(), String> {
+        let check = |(&group, &end)| async move {
+            let (path, location) = (self.log(group), &self.location);
+            let names = BTreeSet::from_iter(self.store.list(path.clone()).await?);
+            // An unfinished write has '#' in its name.
+            let parse = |it: &String| Name::parse(it).filter(|_| !it.contains('#'));
+            if let Some(old) = old {
+                let wanted = old.store.list(path.clone()).await?;
+                if let Some(name) = wanted
+                    .iter()
+                    .find(|it| parse(it).is_some() && !names.contains(*it))
+                {
+                    return Err(format!("{location} lacks {path}/{name}"));
+                }
+            }
+            match names.iter().filter_map(parse).any(|it| it.end >= end) {
+                true => Ok(()),
+                false => Err(format!(
+                    "{location} lacks the object of {path} that ends at offset {end}"
+                )),
+            }
+        };
+        let checks = stream::iter(ends).map(check);
+        checks
+            .buffer_unordered(PARALLEL_COUNT_MAX)
+            .try_collect()
+            .await
+    }
+}

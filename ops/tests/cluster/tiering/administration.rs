@@ -1,0 +1,174 @@
+//! An archive that is moved, lost or unmounted, and copies of its cluster.
+
+use std::fs::{create_dir, remove_dir_all};
+
+use super::*;
+
+fn archive_line(fleet: &Fleet, line: &str) {
+    fleet.feed("append a", &format!("{line}\n"));
+    fleet.await_eviction("a");
+}
+
+#[test]
+fn a_node_follows_a_link_to_a_whole_copy_of_any_age() {
+    let mut fleet = Fleet::start(1, "--logs a --shards 1");
+    let [link, old, early, new] = ["archive", "old", "early", "new"].map(|it| fleet.dir(it));
+    point(&link, &old);
+    fleet.set_archive(link.url());
+    fleet.run(&format!("log alter a {TIERED}"));
+    archive_line(&fleet, "1");
+    copy(&old, &early);
+    archive_line(&fleet, "2");
+    fleet.run("log alter a --tier=off");
+    copy(&old, &new);
+    // Each start replaces the claim, as five minutes do.
+    let claims = || {
+        Vec::from_iter(
+            old.list(".")
+                .into_iter()
+                .filter(|it| it.contains("/claims/")),
+        )
+    };
+    for _ in 0..2 {
+        let before = claims();
+        fleet.kill("n1");
+        fleet.serve("n1", "");
+        eventually("there is a new claim", || claims().last() > before.last());
+    }
+    let set = format!("cluster set --archive {}", link.url());
+    point(&link, &early);
+    await_failure(&fleet, &set, "that ends at offset 2");
+    point(&link, &new);
+    fleet.set_archive(link.url());
+    fleet.run("log alter a --tier");
+    archive_line(&fleet, "3");
+    remove_dir_all(old).unwrap();
+    assert_eq!(fleet.run("read a"), "1\n2\n3\n");
+}
+
+#[test]
+fn a_lost_archive_stops_no_backup_and_can_be_abandoned() {
+    let fleet = Fleet::start(1, "--logs a --shards 1");
+    let archive = fleet.dir("archive");
+    fleet.set_archive(archive.url());
+    fleet.feed("append a", "1\n2\n");
+    fleet.run("backup create backup");
+    fleet.run(&format!("log alter a {TIERED}"));
+    fleet.await_eviction("a");
+    let set = format!("cluster set --archive {}", archive.url());
+    let abandon = format!("{set} --abandon-archive");
+    fleet.fails(5, &format!("{abandon} --yes"), "is not lost");
+
+    remove_dir_all(&archive).unwrap();
+    fleet.feed("append a", "3\n");
+    let report = fleet.json("backup create backup");
+    assert!(
+        report["warnings"]
+            .to_string()
+            .contains("a later run checks"),
+        "{report}"
+    );
+    fleet.fails(
+        5,
+        "cluster set --take-over-archive --yes",
+        "--abandon-archive",
+    );
+    fleet.fails(5, &format!("{set} --yes"), "--abandon-archive");
+    fleet.fails(5, &abandon, "--yes");
+    let plan = fleet.run(&format!("{abandon} --dry-run"));
+    assert!(plan.contains("lose offsets 0 to 1 of a"), "{plan}");
+    eventually("the probe passes", || {
+        fleet.succeeds(&format!("{abandon} --yes"))
+    });
+    fleet.await_eviction("a");
+    assert_eq!(fleet.run("read a"), "3\n");
+    fleet.run("backup restore-log backup a --as b");
+    assert_eq!(fleet.run("read b"), "1\n2\n3\n");
+}
+
+#[test]
+fn no_copy_of_a_cluster_deletes_while_the_owner_of_the_archive_is_in_doubt() {
+    let mut fleet = Fleet::start(1, "--logs a --shards 1");
+    let [archive, running, stopped] = ["archive", "n1", "stopped"].map(|it| fleet.dir(it));
+    fleet.set_archive(archive.url());
+    fleet.run(&format!("log alter a {TIERED}"));
+    archive_line(&fleet, "1");
+    fleet.kill("n1");
+    copy(&running, &stopped);
+    let swap = |fleet: &mut Fleet| {
+        fleet.running.clear();
+        let flags = rustix::fs::RenameFlags::EXCHANGE;
+        rustix::fs::renameat_with(rustix::fs::CWD, &running, rustix::fs::CWD, &stopped, flags)
+            .unwrap();
+        fleet.serve("n1", "");
+    };
+
+    // The copy starts first.
+    swap(&mut fleet);
+    fleet.await_records("a", "1\n");
+    fleet.run("log trim a --before 1");
+    eventually("the copy knows what it is", || {
+        assert_eq!(objects(&archive, ".").len(), 1);
+        let status = feed(&mut fleet.command("status"), b"");
+        String::from_utf8_lossy(&status.stdout).contains("may be a copy")
+    });
+    fleet.fails(
+        5,
+        &format!("cluster set --archive {}", archive.url()),
+        "--take-over-archive",
+    );
+    fleet.run("cluster set --take-over-archive --yes");
+    archive_line(&fleet, "2");
+
+    // The original comes back for a while.
+    swap(&mut fleet);
+    fleet.await_alarm("another copy of this cluster has used");
+    swap(&mut fleet);
+    archive_line(&fleet, "3");
+    fleet.run("log trim a --before 3");
+    fleet.await_alarm("nothing is deleted");
+    assert!(objects(&archive, ".").len() >= 2);
+    fleet.run("cluster set --take-over-archive --yes");
+    eventually("the objects are deleted", || {
+        objects(&archive, ".").is_empty()
+    });
+}
+
+#[test]
+fn a_node_without_the_archive_hands_over_its_tiered_logs() {
+    let mut fleet = Fleet::init(3, "--logs a --shards 1");
+    let [shared, private, empty] = ["shared", "private", "empty"].map(|it| fleet.dir(it));
+    // Each node has its own working directory, and so its own view of this path.
+    let location = "/proc/self/cwd/archive";
+    for name in NODES {
+        let view = fleet.dir(&format!("view-{name}"));
+        create_dir(&view).unwrap();
+        point(&view.join("archive"), &shared);
+        skip_journal_fill(&fleet.dir(name));
+        let mut serve = fleet.command(&format!("serve ../{name} --spin never"));
+        fleet
+            .running
+            .insert(name.into(), start(serve.current_dir(view)));
+    }
+    fleet.await_health();
+    fleet.set_archive(location);
+    fleet.run(&format!("log alter a {TIERED}"));
+    archive_line(&fleet, "1");
+    let leader = fleet.json("log describe a")["leader"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let link = fleet.dir(&format!("view-{leader}/archive"));
+    copy(&shared, &private);
+    point(&link, &private);
+    await_failure(
+        &fleet,
+        &format!("cluster set --archive {location}"),
+        "finds another store",
+    );
+    point(&link, &empty);
+    archive_line(&fleet, "2");
+    assert_ne!(fleet.json("log describe a")["leader"], leader);
+    assert_eq!(fleet.run("read a"), "1\n2\n");
+    assert_eq!(objects(&empty, "."), [""; 0]);
+}
