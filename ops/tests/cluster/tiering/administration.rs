@@ -112,8 +112,8 @@ fn no_copy_of_a_cluster_deletes_while_the_owner_of_the_archive_is_in_doubt() {
         let status = feed(&mut fleet.command("status"), b"");
         String::from_utf8_lossy(&status.stdout).contains("may be a copy")
     });
-    fleet.fails(
-        5,
+    await_failure(
+        &fleet,
         &format!("cluster set --archive {}", archive.url()),
         "--take-over-archive",
     );
