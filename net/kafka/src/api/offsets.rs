@@ -18,7 +18,7 @@ use kafka_protocol::messages::{
 };
 use ringwood_core::archive::ArchivedPart;
 use ringwood_net::client::FetchError;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 
 use crate::budget::Budget;
 use crate::cluster::Cluster;
@@ -195,14 +195,20 @@ async fn find_time(
     partition: Partition<'_>,
     time: i64,
 ) -> Result<Found, FetchError> {
-    let _slot = budget.searches.acquire().await;
-    while let Some(offset) = partition.offset_at(time).await? {
-        match partition.timestamp_at(offset).await {
-            Err(FetchError::Trimmed { .. }) => {}
-            time => return Ok(Some((offset, time?))),
+    let search = async |slots: &Semaphore, waits_for_archive| {
+        let _slot = slots.acquire().await;
+        while let Some(offset) = partition.offset_at(time, waits_for_archive).await? {
+            match partition.timestamp_at(offset).await {
+                Err(FetchError::Trimmed { .. }) => {}
+                time => return Ok(Some((offset, time?))),
+            }
         }
+        Ok(None)
+    };
+    match search(&budget.searches, false).await {
+        Err(FetchError::Unavailable) => search(&budget.cold_searches, true).await,
+        found => found,
     }
-    Ok(None)
 }
 
 /// The first record with the highest timestamp. Starting from the last record's, it doubles its
