@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use super::nodes::{Node, Want};
 use super::{Draft, Placer, Set};
+use crate::catalog::Disk;
 use crate::topology::CATALOG;
 
 /// A node's bytes may differ from its share by this part of it. Sizes change all the time.
@@ -132,9 +133,18 @@ impl<'p, 'a> Search<'p, 'a> {
         let (nodes, log) = (&self.placer.nodes, want.log);
         let (old, new) = (self.node(from), self.node(to));
         let crowding = nodes.crowding(to, want) as i64 - nodes.crowding(from, want) as i64;
-        let is_short = |it: &Node, added| it.disk_with(added).is_some_and(|it| it.is_short());
-        let is_welcome = crowding < 0 || new.penalty == 0 && !is_short(new, log.size);
-        let relieves = log.weight > 0 && self.is_relieved[from] && is_short(old, 0);
+        let (source, target) = (old.disk_with(0), new.disk_with(log.size));
+        let has_space = !target.is_some_and(Disk::is_short);
+        // If every disk is short of space, the logs must still be able to spread.
+        let is_no_worse = (source.zip(target)).is_some_and(|(source, target)| {
+            source.is_short()
+                && new.disk_with(0).is_some_and(Disk::is_short)
+                && target.available >= source.available / 10 * 9
+        });
+        let is_welcome = crowding < 0 || new.penalty == 0 && (has_space || is_no_worse);
+        // A small log frees little, but a full disk would stop it too.
+        let needs_relief = |it: Disk| it.is_nearly_full() || log.weight > 0 && it.is_short();
+        let relieves = has_space && self.is_relieved[from] && source.is_some_and(needs_relief);
         let copied = |node| (log.size.cast_signed() + 1) * i64::from(!log.origin.contains(&node));
         let is_counted = log.group != CATALOG;
         (is_welcome && new.is_candidate && nodes.can_take(to, log)).then(|| Effect {

@@ -90,6 +90,27 @@ fn missing_replicas_are_added_and_a_full_disk_is_relieved_once() {
 }
 
 #[test]
+fn small_logs_leave_a_disk_that_other_files_have_filled() {
+    let mut it = Watched::new(Cluster::new(4, 8));
+    it.cluster.set_sizes(0);
+    (1..=4).for_each(|id| it.cluster.set_free(id, if id == 1 { 50 } else { 9_000 }));
+    assert_eq!(it.pass(19, &[]), [REPAIR]);
+    assert_eq!(it.cluster.loads(), [0, 8, 8, 8]);
+}
+
+#[test]
+fn logs_spread_to_a_new_node_although_every_disk_is_short_of_space() {
+    for (free, expected) in [(1_400, [6, 6, 6, 6]), (1_100, [8, 8, 8, 0])] {
+        let mut cluster = Cluster::new(3, 8);
+        cluster.set_sizes(0);
+        cluster.change(register(4, 4, 4, "")).unwrap();
+        (1..=4).for_each(|id| cluster.set_free(id, if id == 4 { free } else { 1_400 }));
+        cluster.finish(Change::AddMembers(names("n", [4])));
+        assert_eq!(cluster.loads(), expected);
+    }
+}
+
+#[test]
 fn a_rebuild_cancels_only_an_operation_that_does_not_restore_the_replicas() {
     for (leaving, expected) in [(5, 0), (4, 2)] {
         let mut it = Watched::new(Cluster::new(5, 10));
