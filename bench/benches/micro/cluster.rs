@@ -16,9 +16,10 @@ use ringwood_core::frame::v2::batch::Packer;
 use ringwood_core::frame::writer::FrameWriter;
 use ringwood_core::id::{ClusterId, ConnectionId, GroupId, Incarnation, Nanos, NodeId, ShardId};
 use ringwood_core::limits::FRAME_ALIGN;
+use ringwood_core::log::pins::PINS_FILE_SIZE;
 use ringwood_core::placement::Placement;
 use ringwood_core::shard::{
-    Config, Effect, Effects, Input, LogName, Shape, Shard, Voter, WIRE_VERSION,
+    Config, Effect, Effects, Input, LogName, Shape, Shard, Source, Voter, WIRE_VERSION,
 };
 
 use crate::frame::{APPEND, chunks, write_append};
@@ -60,6 +61,8 @@ pub(crate) struct Node {
     streams: BTreeMap<ConnectionId, Assembler<Bytes>>,
     /// Total time spent in this node's turns.
     pub(crate) spent: Duration,
+    /// The allocations in its counted turns.
+    pub(crate) allocation_count: u64,
 }
 
 fn node_id(node: usize) -> NodeId {
@@ -108,7 +111,11 @@ fn counted_turn(node: &mut Node, now: Nanos) {
 impl Node {
     /// A node with an empty disk.
     fn new(node: usize, log_count: u32) -> Self {
-        let mut zeros = |_, _, size| Ok(Bytes::from(vec![0; size]));
+        let mut zeros = |source, _, size| match source {
+            // A new node has one page of pins, and each full turn looks at every page.
+            Source::Pins => Ok(Bytes::from(vec![0; PINS_FILE_SIZE])),
+            _ => Ok(Bytes::from(vec![0; size])),
+        };
         let (config, shape) = (config(node, log_count), Shape::STANDARD);
         let shard = Shard::open_placed(Nanos(0), config, &Placement::SINGLE, shape, &mut zeros);
         let mut shard = shard.expect("a new node opens on an empty disk");
@@ -121,6 +128,7 @@ impl Node {
             received: Vec::new(),
             streams: BTreeMap::new(),
             spent: Duration::ZERO,
+            allocation_count: 0,
         }
     }
 
@@ -134,7 +142,8 @@ impl Node {
     /// Takes the slices of one send, as a socket would return them.
     fn receive(&mut self, connection: ConnectionId, slices: &[Bytes]) {
         if self.streams.contains_key(&connection) {
-            let stream = Bytes::from(slices.concat());
+            // The first slice of a vector would allocate, which that of a receive buffer does not.
+            let stream = Bytes::from_owner(slices.concat());
             (self.received).extend(chunks(&stream).map(|chunk| (connection, chunk)));
         }
     }
@@ -244,7 +253,10 @@ impl Cluster {
     fn turn(&mut self, from: usize) {
         let (node, started) = (&mut self.nodes[from], Instant::now());
         match self.counted == Some(from) {
-            true => counted_turn(node, self.now),
+            true => {
+                let measured = allocation_counter::measure(|| counted_turn(node, self.now));
+                node.allocation_count += measured.count_total;
+            }
             false => node.turn(self.now),
         }
         node.spent += started.elapsed();

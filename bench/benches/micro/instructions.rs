@@ -34,8 +34,6 @@ const LOADS: [Load; 2] = [
     },
 ];
 
-const ALLOCATORS: [&str; 4] = ["malloc", "calloc", "realloc", "posix_memalign"];
-
 /// Callgrind would count each byte of a string instruction.
 const TUNABLES: &str =
     "glibc.cpu.x86_rep_movsb_threshold=1000000000:glibc.cpu.x86_rep_stosb_threshold=1000000000";
@@ -46,18 +44,20 @@ pub(crate) fn run_if_asked() -> bool {
     let number = |at: usize| args[at].parse::<usize>().expect("a number");
     match args.first().map(String::as_str) {
         Some("instructions") => report(),
-        Some("counted") => apply(&LOADS[number(1)], number(2)),
+        Some("counted") => _ = apply(&LOADS[number(1)], number(2)),
         _ => return false,
     }
     true
 }
 
-fn apply(load: &Load, node: usize) {
+/// Returns the node's allocations per append.
+fn apply(load: &Load, node: usize) -> f64 {
     let mut cluster = Cluster::start(load.log_count);
     for (counted, count) in [(None, load.batch_count / 4), (Some(node), load.batch_count)] {
         cluster.counted = counted;
         (0..count).for_each(|_| cluster.append(load.batch_size, load.interval));
     }
+    cluster.nodes[node].allocation_count as f64 / (load.batch_size * load.batch_count) as f64
 }
 
 fn report() {
@@ -76,7 +76,9 @@ fn report() {
             assert!(status.expect("valgrind must be installed").success());
             let profile = std::fs::read_to_string(&path).expect("callgrind writes a profile");
             let append_count = (load.batch_size * load.batch_count) as f64;
-            let [instructions, allocations] = totals(&profile).map(|it| it as f64 / append_count);
+            let total = profile.lines().find_map(|it| it.strip_prefix("totals: "));
+            let total: f64 = total.and_then(|it| it.parse().ok()).expect("a total");
+            let (instructions, allocations) = (total / append_count, apply(load, node));
             println!(
                 "{}, {role}: {instructions:.0} instructions and {allocations:.2} allocations per append; {}",
                 load.name,
@@ -84,29 +86,4 @@ fn report() {
             );
         }
     }
-}
-
-/// The instructions and the allocations in a profile.
-fn totals(profile: &str) -> [u64; 2] {
-    let first = |text: &str| {
-        text.split(' ')
-            .next()
-            .and_then(|it| it.parse().ok())
-            .unwrap_or(0)
-    };
-    let (mut totals, mut caller, mut callee) = ([0; 2], "", "");
-    for line in profile.lines() {
-        match line.split_once(['=', ':']) {
-            Some(("totals", count)) => totals[0] = first(count.trim()),
-            Some(("fn", name)) => caller = name,
-            Some(("cfn", name)) => callee = name,
-            Some(("calls", count))
-                if ALLOCATORS.contains(&callee) && !ALLOCATORS.contains(&caller) =>
-            {
-                totals[1] += first(count);
-            }
-            _ => {}
-        }
-    }
-    totals
 }
