@@ -96,9 +96,16 @@ impl Difference {
                 ));
             }
         }
+        let mut verdict = rows.iter().map(|row| row.verdict).max()?;
+        if rows.iter().all(|row| row.figure == RATE) {
+            cautions.push("a result has too few appends for its latency to be compared".into());
+            if verdict == Verdict::WithinSpread {
+                verdict = Verdict::Unknown;
+            }
+        }
         Some(Self {
             schema: "ringwood.bench.difference/v1",
-            verdict: rows.iter().map(|row| row.verdict).max()?,
+            verdict,
             rows,
             cautions,
         })
@@ -233,6 +240,18 @@ mod tests {
         assert_eq!(verdicts(&high, &low), (Better, Better));
         // The intervals of these runs are long enough for a median, but not for a p99.
         assert_eq!(verdicts(&[1.0], &[9.0]), (Unknown, WithinSpread));
+    }
+
+    #[test]
+    fn equal_rates_without_latencies_give_no_verdict() {
+        let mut run = report(OPEN, &measured(0));
+        let it = &mut run.response;
+        (it.p50_us, it.p90_us, it.p99_us, it.p999_us) = (None, None, None, None);
+        let runs = vec![run; RUN_COUNT_MIN];
+        assert_eq!(
+            Difference::new(&runs, &runs).unwrap().verdict,
+            Verdict::Unknown
+        );
     }
 
     #[test]

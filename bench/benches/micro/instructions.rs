@@ -60,6 +60,17 @@ fn apply(load: &Load, node: usize) -> f64 {
     cluster.nodes[node].allocation_count as f64 / (load.batch_size * load.batch_count) as f64
 }
 
+/// An append allocates nothing. Heartbeats and new buffers do, about once in five appends.
+pub(crate) fn check_allocations() {
+    for node in [LEADER, FOLLOWER] {
+        let count = apply(&LOADS[0], node);
+        assert!(
+            count < 0.5,
+            "node {node} allocates {count} times per append"
+        );
+    }
+}
+
 fn report() {
     let program = std::env::current_exe().expect("the program has a path");
     for (number, load) in LOADS.iter().enumerate() {

@@ -37,6 +37,7 @@ criterion_group!(micro, frames, blocks, quorums, journals, turns, generators);
 
 fn main() {
     if !instructions::run_if_asked() {
+        instructions::check_allocations();
         micro();
         Criterion::default().configure_from_args().final_summary();
     }

@@ -20,21 +20,14 @@ const SHORT_SIZE: usize = 256;
 /// The checksum of `bytes`, after bytes whose checksum is `value`.
 fn resume(mut value: u32, mut bytes: &[u8]) -> u32 {
     if bytes.len() <= 3 * SHORT_SIZE {
-        // A CRC continues from a value if that is added to the next four bytes.
         while bytes.len() >= 4 {
             let (part, rest) = bytes.split_at(bytes.len().min(SHORT_SIZE));
-            let mut copy;
-            let part = match value {
-                0 => part,
-                _ => {
-                    copy = [0; SHORT_SIZE];
-                    copy[..part.len()].copy_from_slice(part);
-                    let first = copy.first_chunk_mut().expect("it has four bytes");
-                    *first = (u32::from_le_bytes(*first) ^ value).to_le_bytes();
-                    &copy[..part.len()]
-                }
+            value = match (value, part.len()) {
+                (0, _) => crc_fast::crc32_iscsi(part),
+                (_, ..=64) => resume_in::<64>(value, part),
+                _ => resume_in::<SHORT_SIZE>(value, part),
             };
-            (value, bytes) = (crc_fast::crc32_iscsi(part), rest);
+            bytes = rest;
         }
     }
     match value {
@@ -47,6 +40,15 @@ fn resume(mut value: u32, mut bytes: &[u8]) -> u32 {
             digest.finalize() as u32
         }
     }
+}
+
+/// The same for 4 to `SIZE` bytes. A CRC continues from a value if that is added to the next four bytes.
+fn resume_in<const SIZE: usize>(value: u32, bytes: &[u8]) -> u32 {
+    let mut copy = [0; SIZE];
+    copy[..bytes.len()].copy_from_slice(bytes);
+    let first = copy.first_chunk_mut().expect("it has four bytes");
+    *first = (u32::from_le_bytes(*first) ^ value).to_le_bytes();
+    crc_fast::crc32_iscsi(&copy[..bytes.len()])
 }
 
 /// The CRC-32C of a concatenation, from the checksums of its two parts. `size` is the second part's length.

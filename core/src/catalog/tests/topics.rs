@@ -258,6 +258,7 @@ fn golden_entries_of_level_4_give_the_documented_fields() {
         r#""right":"describe","is_topic":true,"is_exact":true"#,
         r#""revoked_certificates":["000102030405060708090a0b0c0d0e0f"]"#,
         r#""suspended_move_rate":{"limit":null}"#,
+        r#""generation":1,"nodes":{"2":{"home":7,"is_confirmed":true,"is_cut_off":true}}"#,
     ] {
         assert!(state.contains(field), "{field} in {state}");
     }

@@ -47,6 +47,23 @@ pub(crate) struct Summary {
     pub(crate) has_votes: bool,
     /// The last block of each log. A log with both existing and new blocks may have two entries.
     pub(crate) ends: Vec<End>,
+    groups: Filter,
+}
+
+/// Has a bit for each group in `ends`. Groups share bits, so a set bit still needs a search.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Filter([u64; 16]);
+
+impl Filter {
+    fn bit(&mut self, group: GroupId) -> (&mut u64, u64) {
+        let word = group.0 as usize / 64 % self.0.len();
+        (&mut self.0[word], 1 << (group.0 % 64))
+    }
+
+    fn add(&mut self, group: GroupId) {
+        let (word, bit) = self.bit(group);
+        *word |= bit;
+    }
 }
 
 /// A group's log reached this block.
@@ -87,12 +104,14 @@ impl Summary {
     pub(crate) fn begin(&mut self, lsn: Lsn) {
         (self.lsn, self.is_whole, self.has_votes) = (lsn, true, false);
         self.ends.clear();
+        self.groups = Filter::default();
     }
 
     /// Records that the flush holds something that a summary cannot describe.
     pub(crate) fn mark_incomplete(&mut self) {
         self.is_whole = false;
         self.ends.clear();
+        self.groups = Filter::default();
     }
 
     pub(crate) fn note_block(&mut self, group: GroupId, index: Index, sum: u32, is_copy: bool) {
@@ -130,6 +149,8 @@ impl Summary {
     }
 
     fn last_of(&mut self, group: GroupId) -> Option<&mut End> {
+        let (word, bit) = self.groups.bit(group);
+        (*word & bit != 0).then_some(())?;
         let mut ends = self.ends.iter_mut().rev();
         ends.find(|end| end.group == group)
     }
@@ -139,6 +160,7 @@ impl Summary {
             self.mark_incomplete();
         }
         if self.is_whole {
+            self.groups.add(end.group);
             self.ends.push(end);
         }
     }
@@ -206,7 +228,10 @@ impl Summary {
         if !is_in_range || !all_zero(&bytes[end..]) {
             return Err(ItemError::Contradiction);
         }
+        let mut groups = Filter::default();
+        ends.iter().for_each(|end| groups.add(end.group));
         Ok(Self {
+            groups,
             lsn: Lsn(u64_at(bytes, ITEM_HEADER_SIZE)),
             is_whole: header.detail & DETAIL_WHOLE != 0,
             has_votes: header.detail & DETAIL_VOTES != 0,
@@ -273,7 +298,7 @@ mod tests {
         for count in [0, 1, 2, END_COUNT_MAX as u64] {
             let mut summary = begun();
             summary.has_votes = count == 1;
-            summary.ends = (1..=count).map(|at| end(at, at + 1, at as u32)).collect();
+            (1..=count).for_each(|at| summary.push(end(at, at + 1, at as u32)));
             let mut bytes = BytesMut::new();
             summary.write(&mut bytes);
             assert_eq!(Summary::check(&bytes).as_ref(), Ok(&summary));

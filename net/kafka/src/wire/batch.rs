@@ -255,30 +255,37 @@ fn encode_sparse<'a>(
 ) -> usize {
     let (start, mut last_delta) = (out.len(), 0);
     out.resize(start + HEADER_SIZE, 0);
-    let (mut count, mut base_time, mut max_time, mut record) = (0, None, NO_TIMESTAMP, Vec::new());
+    let (mut count, mut base_time, mut max_time) = (0, None, NO_TIMESTAMP);
     for (delta, message) in messages {
         let time = message.timestamp.unwrap_or(NO_TIMESTAMP);
         let time_delta = time.checked_sub(*base_time.get_or_insert(time));
         let (Some(time_delta), Ok(delta)) = (time_delta, i32::try_from(delta)) else {
             break;
         };
-        record.clear();
-        record.put_i8(0);
-        put_varint(&mut record, time_delta);
-        put_varint(&mut record, i64::from(delta));
-        put_field(&mut record, message.key.as_deref());
-        put_field(&mut record, message.value.as_deref());
-        put_varint(&mut record, message.headers.len() as i64);
-        for (name, value) in &message.headers {
-            put_field(&mut record, Some(name));
-            put_field(&mut record, value.as_deref());
-        }
-        if out.len() + LENGTH_SIZE_MAX + record.len() > limit.size
-            && (count > 0 || !limit.needs_one)
-        {
+        let (key, value) = (message.key.as_deref(), message.value.as_deref());
+        let numbers = [time_delta, delta.into(), message.headers.len() as i64];
+        let headers = message.headers.iter();
+        let size = 1
+            + numbers.into_iter().map(varint_size).sum::<usize>()
+            + field_size(key)
+            + field_size(value)
+            + (headers.map(|it| field_size(Some(&it.0)) + field_size(it.1.as_deref())))
+                .sum::<usize>();
+        if out.len() + LENGTH_SIZE_MAX + size > limit.size && (count > 0 || !limit.needs_one) {
             break;
         }
-        put_field(out, Some(&record));
+        out.reserve(LENGTH_SIZE_MAX + size);
+        put_varint(out, size as i64);
+        out.push(0);
+        put_varint(out, time_delta);
+        put_varint(out, delta.into());
+        put_field(out, key);
+        put_field(out, value);
+        put_varint(out, message.headers.len() as i64);
+        for (name, value) in &message.headers {
+            put_field(out, Some(name));
+            put_field(out, value.as_deref());
+        }
         (count, max_time, last_delta) = (count + 1, max_time.max(time), delta);
     }
     if count == 0 {
@@ -297,8 +304,20 @@ fn encode_sparse<'a>(
     count as usize
 }
 
+fn zigzag(value: i64) -> u64 {
+    (value << 1 ^ value >> 63).cast_unsigned()
+}
+
+fn varint_size(value: i64) -> usize {
+    (zigzag(value) | 1).ilog2() as usize / 7 + 1
+}
+
+fn field_size(field: Option<&[u8]>) -> usize {
+    field.map_or(1, |it| varint_size(it.len() as i64) + it.len())
+}
+
 fn put_varint(out: &mut Vec<u8>, value: i64) {
-    let mut rest = (value << 1 ^ value >> 63).cast_unsigned();
+    let mut rest = zigzag(value);
     while rest >= 0x80 {
         out.push(rest as u8 | 0x80);
         rest >>= 7;

@@ -19,7 +19,7 @@ pub fn append_failure(what: &str, error: AppendError) -> Failure {
     }
     let fix = match error {
         AppendError::StaleToken { .. } => {
-            "a writer needs at least that token (--fence); 'ringwood lease acquire' issues a new one"
+            "give at least that token (--fence, for a writer); 'ringwood lease acquire' issues a new one"
         }
         AppendError::EndMismatch { .. } => "read the log up to there before you try again",
         AppendError::SequenceGap { .. }
