@@ -26,7 +26,6 @@ fn start(cluster: &mut Cluster, homes: [u32; 3]) -> usize {
 #[test]
 fn only_a_cluster_with_a_node_in_its_old_home_may_claim_the_archive() {
     let cluster = &mut Cluster::new(3, 1);
-    cluster.change(Change::Upgrade).unwrap();
     cluster.change(Change::SetArchive("/a".into(), 1)).unwrap();
     // The nodes move in two steps.
     for homes in [[1, 2, 3], [1, 2, 3], [11, 12, 3], [11, 12, 13]] {
