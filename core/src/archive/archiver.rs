@@ -1,6 +1,7 @@
 //! What the leader of a tiered log does in the store: it uploads objects, and finds those that have expired.
 //! The shard commits each result, and frees the disks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Archived, Builder, Chain, Error, Head, Link, Objects, Writer};
@@ -58,7 +59,8 @@ pub trait Host: Objects {
     /// Succeeds only if the cluster's folder has the object afterwards.
     async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), Self::Cause>;
 
-    async fn list(&self) -> Result<Vec<String>, Self::Cause>;
+    /// The sizes of the log's objects, by name.
+    async fn list(&self) -> Result<BTreeMap<String, u64>, Self::Cause>;
 
     /// Fails while another copy of the cluster disputes the claim.
     async fn delete(&self, names: &[String]) -> Result<(), Self::Cause>;

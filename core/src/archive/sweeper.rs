@@ -98,7 +98,7 @@ impl Sweeper {
         Ok(())
     }
 
-    /// Deletes the listed objects that are not needed, and reports one that is missing.
+    /// Deletes the listed objects that are not needed, and reports one that is missing or truncated.
     async fn sweep<H: Host>(&mut self, host: &H, tier: &Tier) -> Outcome<H> {
         let (names, start) = (host.list().await?, tier.start());
         let (mut links, mut is_exact) = (Vec::new(), true);
@@ -108,13 +108,15 @@ impl Sweeper {
         }
         let mut missing = BTreeMap::from_iter(links.iter().map(|it| (it.number, it)));
         let (mut unlinked, mut dead, mut undecided) = (Vec::new(), Vec::new(), Vec::new());
-        for (text, name) in names.iter().filter_map(|it| Some((it, Name::parse(it)?))) {
-            match missing
-                .get(&name.number)
-                .is_some_and(|it| it.name() == *text)
-            {
-                true => drop(missing.remove(&name.number)),
-                false => unlinked.push((text, name)),
+        for (text, size) in &names {
+            let Some(name) = Name::parse(text) else {
+                continue;
+            };
+            match missing.get(&name.number).filter(|it| it.name() == *text) {
+                Some(link) if link.stored_size() == *size => drop(missing.remove(&name.number)),
+                // An interrupted copy has truncated it.
+                Some(_) => {}
+                None => unlinked.push((text, name)),
             }
         }
         for (text, name) in unlinked {

@@ -62,13 +62,16 @@ impl Host for Store {
     async fn put(&self, _: &str, _: Vec<u8>) -> Result<(), ()> {
         Err(())
     }
-    async fn list(&self) -> Result<Vec<String>, ()> {
+    async fn list(&self) -> Result<BTreeMap<String, u64>, ()> {
         self.list_count.update(|it| it + 1);
         let names = self
             .names
             .iter()
             .filter(|it| !self.deleted.borrow().contains(it));
-        Ok(names.cloned().collect())
+        let size = |name: &str| Some(self.objects.get(&Name::parse(name)?.number)?.len() as u64);
+        Ok(names
+            .map(|it| (it.clone(), size(it).unwrap_or(0)))
+            .collect())
     }
     async fn delete(&self, names: &[String]) -> Result<(), ()> {
         (!self.refuses_deletions)

@@ -1,5 +1,6 @@
 //! The requests that the archiver and the sweeper of a log make to the store.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -108,9 +109,9 @@ impl Host for Leader {
         }
     }
 
-    async fn list(&self) -> Result<Vec<String>, String> {
+    async fn list(&self) -> Result<BTreeMap<String, u64>, String> {
         let folder = self.folder().await?;
-        folder.store.list(folder.log(self.tier.group)).await
+        folder.store.sizes(folder.log(self.tier.group)).await
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), String> {

@@ -1,6 +1,6 @@
 //! Checks a store for `cluster set`, and finds out whether a node is cut off from it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -116,19 +116,18 @@ impl Folder {
     ) -> Result<(), String> {
         let check = |(&group, &end)| async move {
             let (path, location) = (self.log(group), &self.location);
-            let names = BTreeSet::from_iter(self.store.list(path.clone()).await?);
+            let sizes = self.store.sizes(path.clone()).await?;
             // An unfinished write has '#' in its name.
             let parse = |it: &String| Name::parse(it).filter(|_| !it.contains('#'));
             if let Some(old) = old {
-                let wanted = old.store.list(path.clone()).await?;
-                if let Some(name) = wanted
-                    .iter()
-                    .find(|it| parse(it).is_some() && !names.contains(*it))
-                {
-                    return Err(format!("{location} lacks {path}/{name}"));
+                let wanted = old.store.sizes(path.clone()).await?;
+                let mut wanted = wanted.iter().filter(|it| parse(it.0).is_some());
+                if let Some((name, _)) = wanted.find(|it| sizes.get(it.0) < Some(it.1)) {
+                    return Err(format!("{location} lacks {path}/{name}, or a part of it"));
                 }
             }
-            match names.iter().filter_map(parse).any(|it| it.end >= end) {
+            let names = sizes.iter().filter(|it| *it.1 > 0);
+            match names.filter_map(|it| parse(it.0)).any(|it| it.end >= end) {
                 true => Ok(()),
                 false => Err(format!(
                     "{location} lacks the object of {path} that ends at offset {end}"

@@ -1,6 +1,7 @@
 //! A store of objects, and a cluster's folder in it. The binary implements the store, so that programs
 //! which embed a node need no HTTP client.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -27,6 +28,9 @@ pub trait Store {
 
     /// The names of a folder's objects and folders.
     fn list(&self, folder: String) -> Pending<'_, Vec<String>>;
+
+    /// The sizes of a folder's objects, by name.
+    fn sizes(&self, folder: String) -> Pending<'_, BTreeMap<String, u64>>;
 
     /// Deletes those of the objects and empty folders that exist.
     fn delete(&self, names: Vec<String>) -> Pending<'_, ()>;

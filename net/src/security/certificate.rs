@@ -1,6 +1,8 @@
 //! What a certificate says about its holder.
 
-use ringwood_core::catalog::access::{Certificate, CertificateId, Principal, is_valid_user_name};
+use ringwood_core::catalog::access::{
+    Certificate, CertificateId, Principal, TOKEN_USER_PREFIX, is_valid_user_name,
+};
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use x509_parser::asn1_rs::ToDer;
 use x509_parser::prelude::{
@@ -16,28 +18,36 @@ fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
     Ok(parsed?.1)
 }
 
-/// The node or user in the subject's common name (CN).
+/// The node or user in the subject's common name (CN). A user without a usable CN is named by the whole subject.
 pub(super) fn principal(der: &[u8]) -> Result<Principal, String> {
     let certificate = parse(der)?;
     let subject = certificate.subject();
     let names: Vec<_> = subject.iter_common_name().map(|it| it.as_str()).collect();
-    let name = match names[..] {
-        [Ok(name)] if is_valid_user_name(name) => name.to_owned(),
-        _ => {
-            return Err(
-                "the certificate has no usable common name; its subject needs exactly one CN"
-                    .into(),
-            );
-        }
-    };
     let is_node = subject
         .iter_organizational_unit()
         .any(|it| it.as_str() == Ok(NODE_UNIT));
-    Ok(if is_node {
-        Principal::Node(name)
-    } else {
-        Principal::User(name)
+    // A CA that fixes the other attributes must not vouch for another subject, or for a token's user.
+    let poses = |name| subject.iter_attributes().count() > 1 && is_derived(name);
+    let principal = match names[..] {
+        [Ok(name)] if is_node => is_valid_user_name(name).then(|| Principal::Node(name.into())),
+        [Ok(name)] if is_valid_user_name(name) && !poses(name) => {
+            Some(Principal::User(name.into()))
+        }
+        _ => distinguished_name(der)
+            .filter(|it| !is_node && is_valid_user_name(it))
+            .map(Principal::User),
+    };
+    principal.ok_or_else(|| {
+        "the certificate has no usable common name; its subject needs exactly one CN".into()
     })
+}
+
+/// Whether a user's name has the form of a whole subject, or of a token's user.
+fn is_derived(name: &str) -> bool {
+    let is_keyword = |it: &str| {
+        (it.bytes()).all(|it| it.is_ascii_uppercase() || it.is_ascii_digit() || it == b'.')
+    };
+    name.starts_with(TOKEN_USER_PREFIX) || name.split_once('=').is_some_and(|it| is_keyword(it.0))
 }
 
 /// Whom a certificate names, and how it is identified. It is not verified.

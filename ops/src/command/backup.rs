@@ -296,7 +296,7 @@ async fn restore_log(
             match client.log_id(name) {
                 None => format!("create {name} with {records}"),
                 Some(_) => format!(
-                    "refuse {name}, which exists, unless this continues its restore with {records}"
+                    "continue {name} with {records}, if its restore was interrupted; otherwise refuse it, because it exists"
                 ),
             }
         };

@@ -410,9 +410,14 @@ impl Host for Node<'_> {
         self.0.change(name, Some(bytes.into())).await
     }
 
-    async fn list(&self) -> Result<Vec<String>, ()> {
+    async fn list(&self) -> Result<BTreeMap<String, u64>, ()> {
         self.0.reach_store().await?;
-        Ok(self.0.state().objects.keys().cloned().collect())
+        let state = self.0.state();
+        let sizes = state
+            .objects
+            .iter()
+            .map(|it| (it.0.clone(), it.1.len() as u64));
+        Ok(sizes.collect())
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), ()> {

@@ -1,5 +1,6 @@
 //! Gives the nodes of this process their store for tiered storage.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -93,6 +94,14 @@ impl archive::Store for Opened {
 
     fn list(&self, folder: String) -> Pending<'_, Vec<String>> {
         pending(async move { self.store.list(&folder).await })
+    }
+
+    fn sizes(&self, folder: String) -> Pending<'_, BTreeMap<String, u64>> {
+        pending(async move {
+            let sizes = self.store.sizes(&folder).await?.into_iter();
+            let sizes = sizes.map(|(mut name, size)| (name.split_off(folder.len() + 1), size));
+            Ok(sizes.collect())
+        })
     }
 
     fn delete(&self, names: Vec<String>) -> Pending<'_, ()> {

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use ringwood_core::archive::{Chain, Error, Head, Name, newest_intact};
+use ringwood_core::archive::{Chain, Error, Head, Link, Name, newest_intact};
 use ringwood_core::catalog::Catalog;
 use ringwood_core::id::GroupId;
 use ringwood_core::placement::Placement;
 use ringwood_core::topology::Topology;
-use ringwood_kafka::topic::partition_of;
+use ringwood_kafka::topic::{log_name, partition_of};
 use ringwood_net::archive::Description;
 
 use super::inventory::Folder;
@@ -46,8 +46,12 @@ pub async fn open(
         }
     });
     for folder in folders {
-        let logs = describe(root, &folder, wanted.name).await?;
-        found.extend((!logs.is_empty()).then_some((folder, logs)));
+        let mut notes = Vec::new();
+        let logs = describe(root, &folder, wanted.name, &mut notes).await?;
+        if !logs.is_empty() {
+            warnings.append(&mut notes);
+            found.push((folder, logs));
+        }
     }
     if found.len() > 1 {
         let folders = Vec::from_iter(found.iter().map(|it| &*it.0)).join(", ");
@@ -86,6 +90,7 @@ async fn describe(
     root: &Store,
     folder: &str,
     name: &str,
+    warnings: &mut Vec<String>,
 ) -> Result<Vec<(GroupId, Description)>, Failure> {
     let names = root.list(&format!("{folder}/names")).await?;
     let groups = BTreeSet::from_iter(names.iter().filter_map(|it| it.parse().ok().map(GroupId)));
@@ -96,12 +101,25 @@ async fn describe(
         Ok::<_, Failure>(it.ok().map(|it| (it.log.name.clone(), (group, it))))
     });
     let all: Vec<_> = reads.buffered(READ_COUNT_MAX).try_collect().await?;
+    let described = BTreeSet::from_iter(all.iter().flatten().map(|it| it.1.0.0.to_string()));
     // A later group replaces a deleted log with the same name.
     let mut all = BTreeMap::from_iter(all.into_iter().flatten());
     if let Some(log) = all.remove(name) {
         return Ok(vec![log]);
     }
     all.retain(|log, _| partition_of(log).is_some_and(|(topic, _)| topic == name));
+    // Partitions that are older than the first belong to a deleted topic with the same name.
+    let first = all.get(&log_name(name, 0)).map(|it| it.0);
+    for (log, _) in all.extract_if(.., |_, it| Some(it.0) < first) {
+        warnings.push(format!(
+            "{log} is left out, because it is older than partition 0"
+        ));
+    }
+    let mut unnamed = root.list(&format!("{folder}/logs")).await?;
+    unnamed.retain(|it| !described.contains(it) && it.parse().ok().map(GroupId) > first);
+    warnings.extend(unnamed.iter().map(|it| {
+        format!("{folder}/logs/{it} is left out, and may be a partition: {folder}/names/{it} is missing or corrupt")
+    }));
     Ok(all.into_values().collect())
 }
 
@@ -116,61 +134,81 @@ async fn find_objects(
     let mut names = store.list(&folder).await?;
     names.retain(|it| !it.contains('#'));
     names.sort_unstable();
-    let read = async |name, range| store.get_range(&format!("{folder}/{name}"), range).await;
-    let last = newest_intact(&names, |name| name.end > it.start, read).await?;
-    let mut copy = LogCopy::default();
-    (copy.start, copy.end) = (it.start, last.map_or(it.start, |it| it.end));
-    let listed = Vec::from_iter(names.iter().filter_map(|it| Name::parse(it)));
-    if let Some(end) = listed
-        .iter()
-        .map(|it| it.end)
-        .max()
-        .filter(|it| *it > copy.end)
-    {
-        warnings.push(format!("offsets {} to {} of {name} are left out: their objects are corrupt, or a recovery has replaced them", copy.end, end - 1));
-    }
-    let Some(last) = last else {
-        return Ok(copy);
-    };
-    // Older objects have expired, or are lost.
-    let numbers = BTreeSet::from_iter(listed.iter().map(|it| it.number));
-    let oldest = (0..=last.number)
-        .rev()
-        .take_while(|it| numbers.contains(it))
-        .last();
-    let ends = listed
-        .iter()
-        .filter(|it| Some(it.number) == oldest)
-        .map(|it| it.end);
-    let start = it.start.max(ends.min().unwrap_or(last.end) - 1);
-    let head = Head {
-        last,
-        previous: None,
-    };
-    copy.links = match Chain::new(&Folder(store, group), head, start).all().await {
-        Ok(links) => links,
-        Err(Error::Request(failure)) => return Err(failure),
-        Err(Error::Damaged(link)) => {
-            let failure = store.damaged(&format!("{folder}/{}", link.name()), "is corrupt");
-            return Err(failure.fix(SKIP_DAMAGE));
+    let parsed = |names: &[String]| Vec::from_iter(names.iter().filter_map(|it| Name::parse(it)));
+    let listed_end = parsed(&names).iter().map(|it| it.end).max();
+    let links = loop {
+        let listed = parsed(&names);
+        let wanted = listed.iter().filter(|name| name.end > it.start);
+        let Some(newest) = wanted.map(|it| (it.origin, it.number)).max() else {
+            break Vec::new();
+        };
+        let is_newest = |it: &Name| (it.origin, it.number) == newest;
+        let read = async |name, range| store.get_range(&format!("{folder}/{name}"), range).await;
+        let Some(last) = newest_intact(&names, is_newest, read).await? else {
+            let name = names
+                .iter()
+                .find(|it| Name::parse(it).is_some_and(|it| is_newest(&it)));
+            return Err(corrupt(store, &folder, name.expect("it was listed")));
+        };
+        let is_listed = |link: &Link| names.binary_search(&link.name()).is_ok();
+        // After a take-over, the new owner's objects replace the old owner's one by one.
+        let is_replaced = |link: &Link| {
+            let mut others = listed.iter().filter(|it| it.origin == link.origin);
+            !is_listed(link) && others.any(|it| it.number == link.number)
+        };
+        let head = Head {
+            last,
+            previous: None,
+        };
+        let start = it.start.max(oldest_offset(&listed, &last));
+        match Chain::new(&Folder(store, group), head, start).all().await {
+            Err(Error::Request(failure)) => return Err(failure),
+            Err(Error::Damaged(link)) if !is_replaced(&link) => {
+                return Err(corrupt(store, &folder, &link.name()));
+            }
+            Ok(mut links) if !links.iter().any(is_replaced) => {
+                let lost = links.iter().rposition(|it| !is_listed(it));
+                break links.split_off(lost.map_or(0, |it| it + 1));
+            }
+            _ => names.retain(|it| *it != last.name()),
         }
     };
-    let lost_count = copy
-        .links
-        .iter()
-        .rposition(|it| names.binary_search(&it.name()).is_err());
-    copy.links.drain(..lost_count.map_or(0, |it| it + 1));
-    copy.start = it.start.max(copy.first());
-    if listed
-        .iter()
-        .any(|name| it.start < name.end && name.end <= copy.start)
-    {
+    let mut copy = LogCopy::default();
+    (copy.end, copy.links) = (links.last().map_or(it.start, |it| it.end), links);
+    copy.start = it.start.max(copy.links.first().map_or(0, |it| it.first));
+    if let Some(end) = listed_end.filter(|it| *it > copy.end) {
+        warnings.push(format!(
+            "offsets {} to {} of {name} are left out: a recovery or a take-over has replaced their objects",
+            copy.end,
+            end - 1
+        ));
+    }
+    let is_left_out = |name: &Name| it.start < name.end && name.end <= copy.start;
+    if parsed(&names).iter().any(is_left_out) {
         warnings.push(format!(
             "the offsets of {name} below {} are left out, because an object there is missing",
             copy.start
         ));
     }
     Ok(copy)
+}
+
+/// An offset in the oldest object of the consecutive ones up to `last`. Older objects have expired, or are lost.
+fn oldest_offset(listed: &[Name], last: &Link) -> u64 {
+    let numbers = BTreeSet::from_iter(listed.iter().map(|it| it.number));
+    let consecutive = (0..=last.number)
+        .rev()
+        .take_while(|it| numbers.contains(it));
+    let oldest = consecutive.last();
+    let ends = listed.iter().filter(|it| Some(it.number) == oldest);
+    ends.map(|it| it.end).min().unwrap_or(last.end) - 1
+}
+
+fn corrupt(store: &Store, folder: &str, name: &str) -> Failure {
+    let fix = "move that object away, and repeat the command; it then restores the newest consecutive records";
+    store
+        .damaged(&format!("{folder}/{name}"), "is corrupt")
+        .fix(fix)
 }
 
 pub(super) const SKIP_DAMAGE: &str = "move that object away, delete the new log, and repeat the command; it then restores the later records";

@@ -168,8 +168,39 @@ pub fn restore<'a>(
             }
         }
         alter(targets, LogOptions::default().restoring(None)).await?;
+        for it in targets.iter().filter(|it| existing.contains_key(&it.name)) {
+            check_start(client, backup, it, warnings).await?;
+        }
         Ok(size)
     })
+}
+
+/// The records of an earlier run are lost if their archive was abandoned since.
+async fn check_start(
+    client: &Client,
+    backup: &Backup,
+    it: &Target<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<(), Failure> {
+    let (name, wanted) = (&it.name, backup.manifest.logs[&it.group].start);
+    if !it.log.tiering.has_been_on() {
+        return Ok(());
+    }
+    let fix = "to restore those too, delete the log, and repeat the command";
+    match client.start_offset(name).await {
+        Ok(start) if start > wanted => {
+            let cause = format!("{name} lacks its records below offset {start}");
+            if it.log.retention.is_none_or(|it| it == <_>::default()) {
+                return Err(Failure::new(Exit::Unhealthy, cause).fix(fix));
+            }
+            warnings.push(format!(
+                "{cause}, by its retention or an abandoned archive; {fix}"
+            ));
+        }
+        Ok(_) => {}
+        Err(error) => warnings.push(format!("the start of {name} was not checked: {error}")),
+    }
+    Ok(())
 }
 
 fn unfinished(error: CatalogError) -> Failure {

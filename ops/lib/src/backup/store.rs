@@ -146,9 +146,14 @@ impl Store {
         let get = || async {
             match self.objects.get_range(&path, range.clone()).await {
                 Err(Error::NotFound { .. }) => Ok(Bytes::new()),
-                Err(_) if (self.objects.head(&path).await).is_ok_and(|it| it.size < range.end) => {
-                    Ok(Bytes::new())
-                }
+                // Stores differ in how they refuse a range that exceeds the object.
+                Err(error) => match self.objects.head(&path).await.map(|it| it.size) {
+                    Ok(size) if size <= range.start => Ok(Bytes::new()),
+                    Ok(size) if size < range.end => {
+                        self.objects.get_range(&path, range.start..size).await
+                    }
+                    _ => Err(error),
+                },
                 result => result,
             }
         };

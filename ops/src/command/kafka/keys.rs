@@ -16,13 +16,11 @@ pub(super) struct Key {
 
 /// Skips the keys that are for other purposes, secret, too short, or of unknown kinds. `None` unless it is a key set.
 pub(super) fn parse(document: &Value) -> Option<Vec<Key>> {
-    Some(
-        document["keys"]
-            .as_array()?
-            .iter()
-            .filter_map(key)
-            .collect(),
-    )
+    match document.get("keys")? {
+        // Go writes an empty list that way.
+        Value::Null => Some(Vec::new()),
+        keys => Some(keys.as_array()?.iter().filter_map(key).collect()),
+    }
 }
 
 /// Takes both alphabets of base64, with or without padding.
@@ -48,7 +46,9 @@ fn key(entry: &Value) -> Option<Key> {
             .iter()
             .any(|start| it.starts_with(start))
     });
-    (text("use").is_none_or(|it| it == "sig") && !encrypts).then_some(())?;
+    let operations = entry["key_ops"].as_array().filter(|it| !it.is_empty());
+    let verifies = operations.is_none_or(|it| it.iter().any(|it| it == "verify" || it == "sign"));
+    (text("use").is_none_or(|it| it == "sig") && verifies && !encrypts).then_some(())?;
     let point = |size: usize| {
         let mut point = vec![4];
         for coordinate in [number(&entry["x"])?, number(&entry["y"])?] {

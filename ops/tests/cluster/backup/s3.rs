@@ -147,7 +147,8 @@ impl State {
     /// The status, a header and the body.
     fn answer(&mut self, request: Request) -> (u16, String, Vec<u8>) {
         let plain = |body: &[u8]| (200, String::new(), body.to_vec());
-        if let Some((_, prefix)) = request.path.split_once("prefix=") {
+        if request.path.contains("list-type=") {
+            let prefix = request.path.split_once("prefix=").map_or("", |it| it.1);
             let prefix = format!("/b/{}", prefix.split('&').next().unwrap());
             let after = request.path.split_once("continuation-token=");
             let after = after.map_or("", |it| it.1.split('&').next().unwrap());
@@ -162,6 +163,11 @@ impl State {
                 format!("<NextContinuationToken>{}</NextContinuationToken>", it.0)
             });
             let found = String::from_iter(found.into_iter().map(|(path, bytes)| {
+                let folder = path[prefix.len()..].find('/');
+                if let Some(at) = folder.filter(|_| request.path.contains("delimiter=")) {
+                    let folder = &path[3..=prefix.len() + at];
+                    return format!("<CommonPrefixes><Prefix>{folder}</Prefix></CommonPrefixes>");
+                }
                 let (key, size, time) = (&path[3..], bytes.len(), "2020-01-01T00:00:00Z");
                 format!("<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>{time}</LastModified></Contents>")
             }));
@@ -199,8 +205,9 @@ impl State {
                 None => plain(bytes),
                 Some(range) => {
                     let (first, last) = range.split_once('-').unwrap();
-                    let part = &bytes[first.parse().unwrap()..=last.parse().unwrap()];
-                    let header = format!("content-range: bytes {range}/{}\r\n", bytes.len());
+                    let last = last.parse::<usize>().unwrap().min(bytes.len() - 1);
+                    let part = &bytes[first.parse().unwrap()..=last];
+                    let header = format!("content-range: bytes {first}-{last}/{}\r\n", bytes.len());
                     (206, header, part.to_vec())
                 }
             },
@@ -227,6 +234,39 @@ fn a_log_is_archived_although_listings_take_seconds() {
     fleet.feed("append a", "a\n");
     fleet.await_eviction("a");
     assert_eq!(fleet.run("read a"), "a\n");
+}
+
+#[test]
+fn a_restore_from_an_archive_takes_no_failed_request_for_damage() {
+    let mut count = 0;
+    let mock = Mock::start(move |request, _| {
+        let is_read = request.method == "GET" && request.headers.contains("bytes=0-");
+        count += u32::from(is_read && request.path.contains("/logs/"));
+        (is_read && request.path.contains("/logs/") && count % 2 == 1)
+            .then_some(Fault::Refuse(503, "SlowDown"))
+    });
+    let mut fleet = Fleet::init(1, "--logs a --shards 1");
+    skip_journal_fill(&fleet.dir("n1"));
+    let mut serve = mock.configure(fleet.command("serve n1 --spin never"));
+    let node = start(serve.envs([("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "s")]));
+    fleet.running.insert("n1".into(), node);
+    fleet.set_archive("s3://b");
+    fleet.run("log alter a --tier --local-retain-for 0s");
+    fleet.feed("append a", "a\n");
+    fleet.await_eviction("a");
+    let other = Fleet::start(1, "--logs b --shards 1");
+    // The first read of the object fails, whatever the node has read.
+    for name in ["c", "d"] {
+        succeed(
+            &mut mock.backup(
+                &other,
+                "restore-log",
+                &format!("a --from-archive --as {name}"),
+            ),
+            "",
+        );
+        assert_eq!(other.run(&format!("read {name}")), "a\n");
+    }
 }
 
 #[test]

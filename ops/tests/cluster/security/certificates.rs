@@ -234,3 +234,33 @@ fn files_from_openssl_work() {
     assert_eq!(fleet.run(&read("user-both.pem")), "hello\n");
     fleet.fails(5, &read("locked-both.pem"), "has a passphrase");
 }
+
+#[test]
+fn a_common_name_cannot_pose_as_a_subject_or_as_the_user_of_a_token() {
+    use rcgen::DnType::{CommonName, OrganizationName, OrganizationalUnitName};
+    let key = rcgen::KeyPair::generate().unwrap();
+    for (name, organisation, user) in [
+        (Some("alice"), Some("shop"), "alice"),
+        (Some("a=b"), Some("shop"), "a=b"),
+        (Some("CN=alice,O=shop"), None, "CN=alice,O=shop"),
+        (Some("CN=bob"), Some("other"), r"CN=CN\=bob,O=other"),
+        (Some("oauth:app"), Some("other"), "CN=oauth:app,O=other"),
+        (None, Some("shop"), "OU=unit,O=shop"),
+    ] {
+        let (mut params, mut subject) = (
+            rcgen::CertificateParams::default(),
+            rcgen::DistinguishedName::new(),
+        );
+        organisation.inspect(|it| subject.push(OrganizationName, *it));
+        match name {
+            Some(name) => subject.push(CommonName, name),
+            None => subject.push(OrganizationalUnitName, "unit"),
+        }
+        params.distinguished_name = subject;
+        let holder = ringwood_net::security::holder(params.self_signed(&key).unwrap().der());
+        assert_eq!(
+            holder.unwrap().0,
+            ringwood_net::security::Principal::User(user.into())
+        );
+    }
+}

@@ -172,3 +172,65 @@ fn a_node_without_the_archive_hands_over_its_tiered_logs() {
     assert_eq!(fleet.run("read a"), "1\n2\n");
     assert_eq!(objects(&empty, "."), [""; 0]);
 }
+
+fn truncate(path: &Path) {
+    let file = std::fs::File::options().write(true).open(path);
+    file.unwrap().set_len(10).unwrap();
+}
+
+#[test]
+fn a_copy_with_a_truncated_object_is_refused_or_raises_the_alarm() {
+    let fleet = Fleet::start(1, "--logs a --shards 1");
+    let [link, old, new] = ["archive", "old", "new"].map(|it| fleet.dir(it));
+    point(&link, &old);
+    fleet.set_archive(link.url());
+    fleet.run(&format!("log alter a {TIERED}"));
+    for line in ["1", "2", "3", "4"] {
+        archive_line(&fleet, line);
+    }
+    fleet.run("log alter a --tier=off");
+    copy(&old, &new);
+    truncate(&new.join(&objects(&new, ".")[1]));
+    let set = format!("cluster set --archive {}", new.url());
+    await_failure(&fleet, &set, "or a part of it");
+    point(&link, &new);
+    fleet.await_alarm("archive damaged");
+}
+
+#[test]
+fn a_restore_from_an_archive_follows_its_last_owner_and_reports_a_corrupt_end() {
+    let mut fleet = Fleet::start(1, "--logs a --shards 1");
+    let [archive, running, stopped, lost] =
+        ["archive", "n1", "stopped", "lost"].map(|it| fleet.dir(it));
+    fleet.set_archive(archive.url());
+    fleet.run(&format!("log alter a {TIERED}"));
+    archive_line(&fleet, "1");
+    fleet.kill("n1");
+    copy(&running, &stopped);
+    fleet.serve("n1", "");
+    for line in ["old 2", "old 3", "old 4"] {
+        archive_line(&fleet, line);
+    }
+    fleet.kill("n1");
+    let replaced = objects(&archive, ".")[1].clone();
+    remove_dir_all(&running).unwrap();
+    std::fs::rename(&stopped, &running).unwrap();
+    fleet.serve("n1", "");
+    eventually("the copy takes over", || {
+        fleet.succeeds("cluster set --take-over-archive --yes")
+    });
+    archive_line(&fleet, "2");
+    eventually("the replaced object is deleted", || {
+        !objects(&archive, ".").contains(&replaced)
+    });
+    copy(&archive, &lost);
+    let folder = replaced.trim_start_matches("./").split('/').next().unwrap();
+    let restore = format!(
+        "backup restore-log {} a --from-archive --id {folder}",
+        lost.url()
+    );
+    fleet.run(&format!("{restore} --as b"));
+    assert_eq!(fleet.run("read b"), "1\n2\n");
+    truncate(&lost.join(objects(&lost, ".").last().unwrap()));
+    fleet.fails(4, &format!("{restore} --as c"), "is corrupt");
+}

@@ -30,7 +30,7 @@ use crate::security::scram::{self, Challenge, MECHANISMS, Mechanism};
 use crate::wire::request::Sasl;
 use crate::wire::{Code, text};
 
-const NO_LOGIN: &str = "it did not authenticate in a way that the listener accepts; give it a certificate, or use SASL_SSL";
+const NO_LOGIN: &str = "it did not authenticate in a way that the listener accepts; see --kafka-listener-logins, and the client's security.protocol";
 /// Slows down a client that retries at once. Kafka waits as long.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
 /// The Java client counts a session in nanoseconds, which must not overflow.
@@ -398,8 +398,8 @@ impl<'a> Login<'a> {
                 return Ok(reply);
             }
             Step::Password => {
-                let (user, password) =
-                    messages::plain(message).ok_or("the PLAIN message is malformed")?;
+                let (user, password) = messages::plain(message)
+                    .ok_or("the PLAIN message is malformed, or asks to act as another user")?;
                 let named = |name: &str| MECHANISMS.into_iter().find(|it| it.name == name);
                 let latest = policy.latest_verifier(user);
                 let known = latest.and_then(|it| Some((named(&it.mechanism)?, it.clone())));

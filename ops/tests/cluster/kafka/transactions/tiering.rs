@@ -136,7 +136,7 @@ fn a_topic_is_read_around_lost_objects_and_restored_from_its_archive_alone() {
             std::fs::remove_file(archive.join(name)).unwrap();
         }
     }
-    assert_eq!(fleet.run("read t-0 -n 1"), "first\n");
+    assert_eq!(fleet.run("read t-0 --count 1"), "first\n");
     let report = other.json(&format!("{restore} --as u"));
     assert!(
         report["warnings"]
