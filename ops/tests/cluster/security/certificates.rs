@@ -238,7 +238,7 @@ fn files_from_openssl_work() {
 #[test]
 fn a_common_name_cannot_pose_as_a_subject_or_as_the_user_of_a_token() {
     use rcgen::DnType::{CommonName, OrganizationName, OrganizationalUnitName};
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = KeyPair::generate().unwrap();
     for (name, organisation, user) in [
         (Some("alice"), Some("shop"), "alice"),
         (Some("a=b"), Some("shop"), "a=b"),
@@ -248,7 +248,7 @@ fn a_common_name_cannot_pose_as_a_subject_or_as_the_user_of_a_token() {
         (None, Some("shop"), "OU=unit,O=shop"),
     ] {
         let (mut params, mut subject) = (
-            rcgen::CertificateParams::default(),
+            CertificateParams::default(),
             rcgen::DistinguishedName::new(),
         );
         organisation.inspect(|it| subject.push(OrganizationName, *it));
