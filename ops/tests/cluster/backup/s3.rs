@@ -1,6 +1,6 @@
 //! Backups to a stand-in for S3 that misbehaves as a test tells it to.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
@@ -162,7 +162,7 @@ impl State {
             let token = last.map_or(String::new(), |it| {
                 format!("<NextContinuationToken>{}</NextContinuationToken>", it.0)
             });
-            let found = String::from_iter(found.into_iter().map(|(path, bytes)| {
+            let found = BTreeSet::from_iter(found.into_iter().map(|(path, bytes)| {
                 let folder = path[prefix.len()..].find('/');
                 if let Some(at) = folder.filter(|_| request.path.contains("delimiter=")) {
                     let folder = &path[3..=prefix.len() + at];
@@ -171,6 +171,7 @@ impl State {
                 let (key, size, time) = (&path[3..], bytes.len(), "2020-01-01T00:00:00Z");
                 format!("<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>{time}</LastModified></Contents>")
             }));
+            let found = String::from_iter(found);
             return plain(
                 format!("<ListBucketResult>{found}{token}</ListBucketResult>").as_bytes(),
             );
