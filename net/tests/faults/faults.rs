@@ -42,6 +42,8 @@ pub(crate) struct Failure {
 /// What happens to the failing request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Effect {
+    /// Every such request fails with ENOSPC, until the failure is replaced or ended.
+    LacksSpace,
     /// The request fails with this errno.
     Fails(i32),
     /// The process gets SIGKILL during the request, which is then randomly applied or not.
@@ -196,9 +198,11 @@ impl State {
             return Ok(());
         }
         let effect = failure.effect;
-        self.failure = None;
+        self.failure
+            .take_if(|_| !matches!(effect, Effect::LacksSpace));
         self.failed = Some((number, (request, at)));
         match effect {
+            Effect::LacksSpace => Err(errno(libc::ENOSPC)),
             Effect::Fails(number) => Err(errno(number)),
             Effect::Kills(pid) => {
                 kill_process(pid, Signal::KILL).unwrap();
@@ -434,6 +438,10 @@ impl Faults {
             (state.failure, state.failed) = (Some(failure), None);
             state.later_requests.clear();
         });
+    }
+
+    pub(crate) fn end_failure(&self) {
+        self.set(|state| state.failure = None);
     }
 
     /// The request that failed, if any, and all later requests on the same file.

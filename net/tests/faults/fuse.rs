@@ -524,7 +524,8 @@ fn a_node_survives_a_full_disk_during_a_roll_a_vote_and_a_catch_up() {
             request,
             prefix,
             skip_count: 0,
-            effect: Effect::Fails(libc::ENOSPC),
+            // A retry that succeeded would end the alarm before the test has seen it.
+            effect: Effect::LacksSpace,
         });
         append_until(&nodes, &mut next, |_| nodes.disk.faults.failed().is_some());
         // On a slow disk the journal may be full by then as well.
@@ -534,6 +535,7 @@ fn a_node_survives_a_full_disk_during_a_roll_a_vote_and_a_catch_up() {
             nodes.alarms(FAULTY).contains(&expected).then_some(())
         });
     }
+    nodes.disk.faults.end_failure();
     let end = next + 20;
     append_until(&nodes, &mut next, |next| next == end);
     wait_for("recovery", || nodes.alarms(FAULTY).is_empty().then_some(()));

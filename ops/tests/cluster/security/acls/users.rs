@@ -186,7 +186,7 @@ fn alter_on_the_cluster_gains_no_grant_through_a_password() {
     fleet.run("user password carol --remove");
     fleet.run(grant);
     assert!(!is_served(&mut early));
-    await_log(&fleet, "n1", "password was removed or replaced");
+    await_log(&fleet, "n1", "lost a password that a delegate had set");
     fleet.fails(0, "user grant * read --cluster", "not to all users");
     fleet.fails(0, "user password oauth:t --generate", "without a token");
 }
