@@ -31,8 +31,9 @@ def measure(args: argparse.Namespace, backend: str) -> dict[str, dict[str, float
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=args.dir)))
         flags = [BACKENDS[backend], *args.serve_flags.split()]
+        endpoints = ",".join(addresses(args.port + 3))
         cluster = start_ringwood(stack, home, args.port, args.ringwood, 1, flags)
-        client = [args.ringwood, f"--endpoints={','.join(addresses(args.port + 3))}", "--timeout=60s"]
+        client = [args.ringwood, f"--endpoints={endpoints}", "--timeout=60s"]
         run([*client, "log", "create", "measured", "--wait"])
         time.sleep(1)
         results = {}
