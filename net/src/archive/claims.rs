@@ -29,7 +29,7 @@ impl Service {
     pub(super) async fn check_claim(&self) -> Result<(), String> {
         let (folder, topology) = (self.folder().await?, self.topology());
         let last = topology.archive.as_ref().and_then(|it| it.claims.last());
-        // Whoever writes a claim deletes the older ones.
+        // A node deletes the older claims after it has written a new claim.
         if !folder
             .has(folder.claim(last.copied().unwrap_or_default()))
             .await?
