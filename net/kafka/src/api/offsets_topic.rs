@@ -12,7 +12,7 @@ use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kafka_protocol::messages::{FetchResponse, ListOffsetsResponse, MetadataResponse};
+use kafka_protocol::messages::{ListOffsetsResponse, MetadataResponse};
 use ringwood_core::catalog::access::KAFKA_GROUPS_LOG as LOG;
 use ringwood_core::client::{Isolation, Part};
 use ringwood_core::id::GroupId;
@@ -21,15 +21,15 @@ use ringwood_net::client::{FetchError, StoredMessage};
 use tokio::time::{Instant, sleep};
 
 use crate::RETRY_PAUSE;
-use crate::api::fetch::{Fetcher, MEMORY_DIVISOR, WAIT_MAX};
+use crate::api::fetch::{Fetched, Fetcher, MEMORY_DIVISOR, WAIT_MAX};
 use crate::api::metadata::{describe_partition, metadata};
 use crate::api::offsets::{EARLIEST, EARLIEST_LOCAL, HIGHEST_TIMESTAMP, LATEST};
 use crate::budget::Budget;
 use crate::budget::Charge;
 use crate::cluster::Cluster;
 use crate::cluster::partition::{Partition, request};
+use crate::cluster::tails::Alarm;
 use crate::coordinator::view::{self, STRIDE};
-use crate::metrics::Counters;
 use crate::options::Options;
 use crate::security::access::{Operation, User};
 use crate::topic::names::OFFSETS_TOPIC;
@@ -254,31 +254,31 @@ async fn read_visible(
 
 /// A request for further topics waits only for those.
 pub(crate) async fn fetch_with_view(
-    cluster: &Cluster,
-    budget: &Budget,
-    counters: &Counters,
     fetcher: &mut Fetcher<'_>,
     user: &User,
     mut request: Fetch,
+    alarm: Option<&Alarm>,
     memory: &mut Charge,
-) -> (FetchResponse, Vec<Slices>) {
-    let mut found = None;
-    for (at, (topic, _)) in request.topics.iter().enumerate() {
-        if found.is_none() && !request.is_incremental {
+) -> Fetched {
+    let (cluster, budget, mut found) = (fetcher.cluster, fetcher.budget, None);
+    for (topic, _) in &request.topics {
+        if found.is_none() {
             found = find_viewed_log(cluster, user, Operation::Read, topic)
                 .await
-                .map(|log| (at, log));
+                .map(|log| (topic.clone(), log));
         }
     }
-    let Some((at, log)) = found else {
-        return fetcher.fetch(user, request, memory).await;
+    let Some((topic, log)) = found else {
+        return fetcher.fetch(user, request, alarm, memory).await;
     };
-    let (topic, positions) = request.topics.remove(at);
-    let waits = request.topics.is_empty() && request.size_min > 0;
+    let positions = request.topics.extract_if(.., |it| it.0 == topic);
+    let positions = BTreeMap::from_iter(positions.flat_map(|it| it.1));
+    let is_alone = request.topics.is_empty() && alarm.is_none();
+    let waits = is_alone && request.size_min > 0;
     let deadline = Instant::now() + request.wait.min(WAIT_MAX) * u32::from(waits);
     *memory = budget.admit_records(&user.owner).await;
     let (mut partitions, mut all_records) = (Vec::new(), Vec::new());
-    for (index, position) in BTreeMap::from_iter(positions) {
+    for (index, position) in positions {
         let room = (memory.available() / MEMORY_DIVISOR).min(request.size_max);
         let size = room.min(position.size_max);
         let read = match u64::try_from(position.offset) {
@@ -293,18 +293,18 @@ pub(crate) async fn fetch_with_view(
         all_records.push(records);
     }
     let size: usize = all_records.iter().map(Slices::memory_size).sum();
-    if size > 0 || request.topics.is_empty() {
+    if size > 0 || is_alone {
         request.wait = Duration::ZERO;
     }
     request.size_max = request.size_max.saturating_sub(size);
-    (counters.viewed).fetch_add(size as u64, Ordering::Relaxed);
-    let (mut response, mut records) = fetcher.fetch(user, request, memory).await;
-    records.append(&mut all_records);
-    memory.set(records.iter().map(Slices::memory_size).sum());
+    (fetcher.counters.viewed).fetch_add(size as u64, Ordering::Relaxed);
+    let mut fetched = fetcher.fetch(user, request, alarm, memory).await;
+    fetched.records.append(&mut all_records);
+    memory.set(fetched.records.iter().map(Slices::memory_size).sum());
     let (name, id) = topic.fields();
     let topic = FetchableTopicResponse::default().with_topic(text(name));
-    (response.responses).push(topic.with_topic_id(id).with_partitions(partitions));
-    (response, records)
+    (fetched.response.responses).push(topic.with_topic_id(id).with_partitions(partitions));
+    fetched
 }
 
 /// Returns the batches and the high watermark. It polls, so that a waiting reader holds no memory.

@@ -26,6 +26,8 @@ pub(crate) struct Budget {
     pub(crate) appends: Arc<Pool>,
     /// Requests that are being answered, and their unsent replies.
     pub(crate) replies: Arc<Pool>,
+    /// The partitions of fetch sessions. Nothing waits for it: a consumer does without a session instead.
+    pub(crate) sessions: Arc<Pool>,
     /// Records in unsent Fetch replies.
     pub(crate) records: Arc<Pool>,
     /// The same while `records` is used up, as by a few slow consumers of large records. It takes none of those.
@@ -52,7 +54,8 @@ impl Budget {
             requests: Pool::new(64 * unit, 32 * unit),
             producers: Pool::new(16 * unit, 8 * unit),
             appends: Pool::new(64 * unit, 8 * unit),
-            replies: Pool::new(40 * unit, 20 * unit),
+            replies: Pool::new(28 * unit, 14 * unit),
+            sessions: Pool::new(12 * unit, 8 * unit),
             records: Pool::new(64 * unit, 32 * unit),
             small_records: Pool::new(8 * unit, 4 * unit),
             reads: Semaphore::new(28),
@@ -81,6 +84,7 @@ impl Budget {
             ("producers", &self.producers),
             ("appends", &self.appends),
             ("replies", &self.replies),
+            ("sessions", &self.sessions),
             ("records", &self.records),
             ("small_records", &self.small_records),
         ];

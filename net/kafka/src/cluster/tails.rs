@@ -3,7 +3,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use futures_util::future::Either;
 use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
 use ringwood_net::client::{Client, FetchError, Page, ReadRequest};
+use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::follower::Follower;
@@ -23,6 +24,34 @@ const POLL_WAIT: Duration = Duration::from_secs(1);
 
 /// A partition's position in its request, and the new records. `None` if the poll has ended without them.
 pub(crate) type Arrival = (usize, Option<Rc<Page>>);
+
+/// Collects the numbers of a fetch session's parked partitions that have news. It holds no records.
+#[derive(Default)]
+pub(crate) struct Alarm {
+    numbers: RefCell<Vec<usize>>,
+    rung: Notify,
+}
+
+impl Alarm {
+    pub(crate) fn ring(&self, number: usize) {
+        self.numbers.borrow_mut().push(number);
+        self.rung.notify_one();
+    }
+
+    pub(crate) fn has_rung(&self) -> bool {
+        !self.numbers.borrow().is_empty()
+    }
+
+    pub(crate) async fn wait(&self) {
+        while !self.has_rung() {
+            self.rung.notified().await;
+        }
+    }
+
+    pub(crate) fn take(&self) -> Vec<usize> {
+        self.numbers.take()
+    }
+}
 
 /// A log, and how it is read.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +100,7 @@ struct Tail {
     /// Where its consumers wait.
     from: u64,
     waiters: Vec<(UnboundedSender<Arrival>, usize)>,
+    parked: Vec<(Weak<Alarm>, usize)>,
     /// A consumer has asked for it during the present poll.
     is_used: bool,
 }
@@ -120,6 +150,7 @@ impl Tails {
                 offsets,
                 from,
                 waiters: Vec::new(),
+                parked: Vec::new(),
                 is_used: false,
             }
         });
@@ -142,6 +173,14 @@ impl Tails {
         }
         tail.waiters.push((waiter.clone(), position));
         true
+    }
+
+    /// Like [`subscribe`](Self::subscribe), but it only rings an alarm.
+    pub(crate) fn park(&self, source: Source, next: u64, alarm: &Rc<Alarm>, number: usize) -> bool {
+        let mut by_log = self.by_log.borrow_mut();
+        let tail = by_log.get_mut(&source).filter(|it| it.from <= next);
+        tail.map(|it| it.parked.push((Rc::downgrade(alarm), number)))
+            .is_some()
     }
 
     /// Waits at the log's `end`, so that it also sees that rise behind an open transaction. Returns whether the
@@ -181,12 +220,17 @@ impl Tails {
             let mut by_log = self.by_log.borrow_mut();
             let tail = by_log.get_mut(&source).expect("only this task removes it");
             tail.waiters.retain(|(waiter, _)| !waiter.is_closed());
+            tail.parked.retain(|(alarm, _)| alarm.strong_count() > 0);
             let is_idle = has_news == Some(false);
-            let is_wanted = !tail.waiters.is_empty() || is_idle && tail.is_used;
+            let is_awaited = !tail.waiters.is_empty() || !tail.parked.is_empty();
+            let is_wanted = is_awaited || is_idle && tail.is_used;
             let read = read.map(Rc::new);
             if !is_idle {
                 for (waiter, position) in tail.waiters.drain(..) {
                     let _ = waiter.send((position, read.clone()));
+                }
+                for (alarm, number) in tail.parked.drain(..) {
+                    alarm.upgrade().inspect(|it| it.ring(number));
                 }
             }
             let Some(read) = read.filter(|_| is_wanted) else {

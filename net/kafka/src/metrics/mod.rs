@@ -32,6 +32,9 @@ pub struct Counters {
     /// The partitions for which it has sent a client to the leader, and to a replica in its rack.
     pub leader_hints: AtomicU64,
     pub rack_hints: AtomicU64,
+    /// The fetch sessions that consumers have asked for, and those of them for which it had no memory.
+    pub wanted_sessions: AtomicU64,
+    pub refused_sessions: AtomicU64,
     /// How often it has told a consumer where a restore or recovery has cut a partition.
     pub rewinds: AtomicU64,
     /// The connections that it has closed to wake a transactional producer.

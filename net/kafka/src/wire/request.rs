@@ -194,14 +194,18 @@ pub(crate) struct Metadata {
     pub(crate) wants_topic_operations: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Fetch {
     pub(crate) wait: Duration,
     pub(crate) size_min: usize,
     pub(crate) size_max: usize,
     pub(crate) is_committed_only: bool,
-    /// It names only what has changed in a fetch session.
-    pub(crate) is_incremental: bool,
+    pub(crate) session_id: i32,
+    /// 0 opens a session, and -1 does without one. With any other, `topics` has only what has changed.
+    pub(crate) session_epoch: i32,
+    /// The partitions that leave the session.
+    pub(crate) forgotten: Vec<(TopicRef, Vec<i32>)>,
+    pub(crate) has_topic_ids: bool,
     pub(crate) reads_zstd: bool,
     /// The reply can name another leader.
     pub(crate) follows_leaders: bool,
@@ -436,7 +440,11 @@ fn metadata(r: &mut Reader) -> Option<Metadata> {
 fn fetch(r: &mut Reader) -> Option<Fetch> {
     let _replica = if r.version < 15 { r.i32()? } else { 0 };
     let (wait, size_min, size_max, is_committed_only) = (millis(r)?, size(r)?, size(r)?, r.bool()?);
-    let (_session, epoch) = r.since(7, |r| r.i32().zip(r.i32()))?;
+    let (session_id, session_epoch) = if r.version < 7 {
+        (0, -1)
+    } else {
+        (r.i32()?, r.i32()?)
+    };
     let position = |r: &mut Reader| {
         let (leader_epoch, offset) = (if r.version < 9 { -1 } else { r.i32()? }, r.i64()?);
         let fetched_epoch = if r.version < 12 { -1 } else { r.i32()? };
@@ -449,14 +457,16 @@ fn fetch(r: &mut Reader) -> Option<Fetch> {
         })
     };
     let topics = by_topic(r, |r| topic(r, 13), position)?;
-    let _forgotten = r.since(7, |r| r.structs(|r| topic(r, 13).and(r.array(Reader::i32))))?;
+    let forgotten = r.since(7, |r| r.structs(|r| topic(r, 13).zip(r.array(Reader::i32))))?;
     Some(Fetch {
         wait,
         size_min,
         size_max,
         is_committed_only,
-        // Epoch 0 opens a session and -1 closes one, whatever its id.
-        is_incremental: !matches!(epoch, -1 | 0),
+        session_id,
+        session_epoch,
+        forgotten,
+        has_topic_ids: r.version >= 13,
         reads_zstd: r.version >= 10,
         follows_leaders: r.version >= 16,
         rack: r.since(11, Reader::string)?,

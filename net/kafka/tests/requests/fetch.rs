@@ -53,13 +53,77 @@ fn the_session_epoch_alone_says_whether_a_fetch_is_full() {
             let response = raw.call(12, &request.with_session_epoch(epoch));
             let count = (response.responses.first()).map(|it| records(&it.partitions[0]).len());
             let expected = match epoch {
-                -1 | 0 => (0, 0, Some(1)),
-                _ => (Code::FetchSessionIdNotFound.code(), 0, None),
+                -1 | 0 => (0, epoch == 0, Some(1)),
+                _ => (Code::FetchSessionIdNotFound.code(), false, None),
             };
-            let actual = (response.error_code, response.session_id, count);
+            let actual = (response.error_code, response.session_id != 0, count);
             assert_eq!(actual, expected, "session {id}, epoch {epoch}");
         }
     }
+}
+
+#[test]
+fn a_session_lists_only_news_and_a_record_ends_its_wait_after_a_quiet_time() {
+    let broker = Broker::shared();
+    let [mut writer, mut reader] = [(); 2].map(|()| broker.connect());
+    writer.create("quiet", 4, 1, &[]);
+    let opening = fetch("quiet", &[0; 4], 1 << 20).with_session_epoch(0);
+    let opened = reader.call(12, &opening.with_max_wait_ms(1));
+    assert_eq!(opened.responses[0].partitions.len(), 4);
+    let mut next = fetch("quiet", &[], 1).with_session_id(opened.session_id);
+    // The partitions are parked after two sweeps.
+    for epoch in 1..=2 {
+        let request = next.clone().with_session_epoch(epoch);
+        assert_eq!(
+            reader.call(12, &request.with_max_wait_ms(1010)).responses,
+            []
+        );
+    }
+    for epoch in 3..=5 {
+        let request = next.clone().with_session_epoch(epoch);
+        assert_eq!(reader.call(12, &request.with_max_wait_ms(1)).responses, []);
+    }
+    next.session_epoch = 6;
+    let began = Instant::now();
+    reader.send(12, &next);
+    writer.produce("quiet", 2, record("x"));
+    let response = reader.receive::<FetchRequest>(12).unwrap();
+    let told = response.responses[0].partitions.iter();
+    let told = Vec::from_iter(told.map(|it| (it.partition_index, records(it).len())));
+    assert_eq!((told, began.elapsed().as_secs() < 25), (vec![(2, 1)], true));
+
+    let code = reader.call(12, &next).error_code;
+    assert_eq!(code, Code::InvalidFetchSessionEpoch.code());
+    next.topics.clear();
+    assert_eq!(
+        reader
+            .call(12, &next.clone().with_session_epoch(-1))
+            .session_id,
+        0
+    );
+    let code = reader.call(12, &next.with_session_epoch(7)).error_code;
+    assert_eq!(code, Code::FetchSessionIdNotFound.code());
+}
+
+#[test]
+fn a_session_reports_the_nil_topic_id_as_unknown() {
+    let opening = fetch("", &[0], 1).with_session_epoch(0);
+    let response = Broker::shared().connect().call(17, &opening);
+    assert_eq!(
+        response.responses[0].partitions[0].error_code,
+        Code::UnknownTopicId.code()
+    );
+}
+
+#[test]
+fn a_consumer_whose_session_does_not_fit_is_served_without_one() {
+    let broker = Broker::shared();
+    let opening = fetch(&"x".repeat(30_000), &[0; 500], 1).with_session_epoch(0);
+    let response = broker.connect().call(12, &opening);
+    assert_eq!(
+        (response.session_id, response.responses[0].partitions.len()),
+        (0, 500)
+    );
 }
 
 #[test]

@@ -44,11 +44,8 @@ fn advance(
         request.topics[0].partitions[0].last_fetched_epoch = **epoch;
         request.rack_id = text(&broker.rack());
     }
-    match broker.call(12, &request.with_max_wait_ms(100), |it| {
-        it.responses[0].partitions[0].error_code
-    })? {
-        Ok(it) => {
-            let data = &it.responses[0].partitions[0];
+    match broker.fetch(request.with_max_wait_ms(100))? {
+        Ok(data) => {
             if let Ok(end) = u64::try_from(data.diverging_epoch.end_offset) {
                 let is_cut = end == 0 || end == world.reference().log(log).restored_end;
                 assert!(is_cut, "{log}: the consumer is sent from {from} to {end}");
@@ -63,7 +60,7 @@ fn advance(
             {
                 *epoch = i32::from_be_bytes(bytes.try_into().unwrap());
             }
-            return Ok(from..check_fetched(world, log, from, data, began));
+            return Ok(from..check_fetched(world, log, from, &data, began));
         }
         Err(code) => assert_eq!(code, Code::OffsetOutOfRange, "a fetch of {log}"),
     }

@@ -4,9 +4,10 @@ use std::time::Instant;
 
 use bytes::{Buf, Bytes};
 use kafka_protocol::ResponseError as Code;
-use kafka_protocol::messages::OffsetFetchRequest;
+use kafka_protocol::messages::fetch_request::{FetchTopic, ForgottenTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
+use kafka_protocol::messages::{FetchRequest, FetchResponse, OffsetFetchRequest};
 use kafka_protocol::protocol::Request;
 use kafka_protocol::records::RecordBatchDecoder;
 use ringwood_core::log::block::batch::{ATTRIBUTES_AT, Batch, CODEC_MASK, HEADER_SIZE, seal};
@@ -19,6 +20,15 @@ pub(super) struct Connection<'a> {
     world: &'a World,
     raw: Option<Raw>,
     broker: usize,
+    session: Option<Session>,
+}
+
+/// A fetch session with one partition.
+struct Session {
+    id: i32,
+    epoch: i32,
+    asked: FetchTopic,
+    told: PartitionData,
 }
 
 /// The topic and the partition of a log.
@@ -29,8 +39,13 @@ pub(super) fn partition_of(log: &str) -> (&str, i32) {
 
 impl<'a> Connection<'a> {
     pub(super) fn new(world: &'a World, broker: usize) -> Self {
-        let raw = None;
-        Self { world, raw, broker }
+        let (raw, session) = (None, None);
+        Self {
+            world,
+            raw,
+            broker,
+            session,
+        }
     }
 
     /// Each node is in the rack of its name.
@@ -67,6 +82,45 @@ impl<'a> Connection<'a> {
         };
         self.broker += 1;
         Err(format!("{address}: {cause}"))
+    }
+
+    /// Fetches one partition in a session, which forgets the partition before. A partition without news has the
+    /// offsets of its last response.
+    pub(super) fn fetch(
+        &mut self,
+        mut request: FetchRequest,
+    ) -> Result<Result<PartitionData, Code>, String> {
+        let (asked, mut known) = (request.topics[0].clone(), None);
+        request.session_epoch = 0;
+        if let Some(it) = self.session.take() {
+            (request.session_id, request.session_epoch) = (it.id, it.epoch);
+            let partition = it.asked.partitions[0].partition;
+            request.topics.retain(|topic| *topic != it.asked);
+            if (&it.asked.topic, partition) == (&asked.topic, asked.partitions[0].partition) {
+                known = Some(it.told);
+            } else {
+                let topic = ForgottenTopic::default().with_topic(it.asked.topic);
+                request.forgotten_topics_data = vec![topic.with_partitions(vec![partition])];
+            }
+        }
+        let first = |it: &FetchResponse| Some(it.responses.first()?.partitions[0].clone());
+        let error_code = |it: &FetchResponse| first(it).map_or(it.error_code, |it| it.error_code);
+        Ok(self.call(12, &request, error_code)?.map(|response| {
+            let data = first(&response)
+                .or(known)
+                .expect("a new partition is listed");
+            let mut told = PartitionData::default().with_high_watermark(data.high_watermark);
+            told.last_stable_offset = data.last_stable_offset;
+            told.log_start_offset = data.log_start_offset;
+            let (id, epoch) = (response.session_id, request.session_epoch + 1);
+            self.session = (id != 0).then_some(Session {
+                id,
+                epoch,
+                asked,
+                told,
+            });
+            data
+        }))
     }
 
     /// A group's offset in `a-0`, once no transaction can change it.

@@ -2,13 +2,14 @@
 //! `read_committed` they stop at the stable end, and are told which transactions to leave out.
 
 mod entry;
+pub(crate) mod session;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
-use futures_util::future::Either;
+use futures_util::future::{Either, OptionFuture};
 use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::FetchableTopicResponse;
 use ringwood_core::client::{Fragments, Isolation, Part};
@@ -24,7 +25,7 @@ use crate::cluster::Cluster;
 use crate::cluster::partition::{Partition, request};
 use crate::cluster::racks::Replica;
 use crate::cluster::survey::View;
-use crate::cluster::tails::Offsets;
+use crate::cluster::tails::{Alarm, Offsets, Source};
 use crate::metrics::Counters;
 use crate::security::access::{Operation, User};
 use crate::topic::names::log_name;
@@ -46,11 +47,20 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 const COLD_PAUSE_MIN: Duration = Duration::from_millis(2);
 const COLD_PAUSE_MAX: Duration = Duration::from_millis(100);
 
+/// A response, and in the order of its partitions their records and where they were read.
+#[derive(Default)]
+pub(crate) struct Fetched {
+    pub(crate) response: FetchResponse,
+    pub(crate) records: Vec<Slices>,
+    /// It lacks `__consumer_offsets`, which comes last.
+    sources: Vec<Source>,
+}
+
 /// The state of one connection.
 pub(crate) struct Fetcher<'a> {
-    cluster: &'a Cluster,
-    budget: &'a Budget,
-    counters: &'a Counters,
+    pub(super) cluster: &'a Cluster,
+    pub(super) budget: &'a Budget,
+    pub(super) counters: &'a Counters,
     /// The first log that the memory limit kept out of the last response. Clients rotate their
     /// partitions only for their own limits.
     resume_at: Option<GroupId>,
@@ -90,17 +100,14 @@ impl<'a> Fetcher<'a> {
         }
     }
 
-    /// Returns the response, and apart from it the records of each partition. It charges those to `memory`.
-    pub(crate) async fn fetch(
+    /// Charges the records to `memory`. The alarm ends a wait for records.
+    pub(super) async fn fetch(
         &mut self,
         user: &User,
         request: Fetch,
+        alarm: Option<&Alarm>,
         memory: &mut Charge,
-    ) -> (FetchResponse, Vec<Slices>) {
-        if request.is_incremental {
-            let code = Code::FetchSessionIdNotFound.code();
-            return (FetchResponse::default().with_error_code(code), Vec::new());
-        }
+    ) -> Fetched {
         let (cluster, asked_at) = (self.cluster, Instant::now());
         let deadline = asked_at + request.wait.min(WAIT_MAX);
         *memory = self.budget.admit_records(&user.owner).await;
@@ -137,7 +144,7 @@ impl<'a> Fetcher<'a> {
             .iter()
             .position(|it| Some(it.group) == self.resume_at);
         response
-            .fill(first.unwrap_or(0), request.size_min, deadline)
+            .fill(first.unwrap_or(0), request.size_min, deadline, alarm)
             .await;
         if response.lacks_memory && response.size == 0 && request.size_min > 0 {
             // Otherwise the consumer would ask again at once.
@@ -147,6 +154,12 @@ impl<'a> Fetcher<'a> {
         self.resume_at = response.left_out;
         let current = user.await_revocations().await;
 
+        let sources = Vec::from_iter(
+            response
+                .partitions
+                .iter()
+                .map(|it| it.source(response.isolation)),
+        );
         let (mut partitions, mut records) = (response.partitions.into_iter(), Vec::new());
         let mut leaders = BTreeSet::new();
         let topics = request
@@ -178,7 +191,11 @@ impl<'a> Fetcher<'a> {
         let shared: usize = records.iter().map(Slices::shared_size).sum();
         (self.counters.copied).fetch_add(copied as u64, Ordering::Relaxed);
         (self.counters.shared).fetch_add(shared as u64, Ordering::Relaxed);
-        (response, records)
+        Fetched {
+            response,
+            records,
+            sources,
+        }
     }
 }
 
@@ -245,7 +262,13 @@ impl Response<'_> {
     }
 
     /// Reads, starting with the partition at `first`, and waits until there are `size_min` bytes.
-    async fn fill(&mut self, first: usize, size_min: usize, deadline: Instant) {
+    async fn fill(
+        &mut self,
+        first: usize,
+        size_min: usize,
+        deadline: Instant,
+        alarm: Option<&Alarm>,
+    ) {
         let (tails, will_wait) = (
             self.cluster.tails(),
             size_min > 0 && Instant::now() < deadline,
@@ -265,7 +288,8 @@ impl Response<'_> {
         loop {
             self.read_all(&unread).await;
             self.describe_cold(&unread, deadline).await;
-            if self.is_final || self.size >= size_min || Instant::now() >= deadline {
+            let is_over = Instant::now() >= deadline || alarm.is_some_and(Alarm::has_rung);
+            if self.is_final || self.size >= size_min || is_over {
                 return;
             }
             // A partition without a poll to wait for is read again, which starts one.
@@ -280,8 +304,15 @@ impl Response<'_> {
                 false => deadline.min(Instant::now() + pause),
             };
             pause = COLD_PAUSE_MAX.min(2 * pause);
+            let arrival = async {
+                tokio::select! {
+                    biased;
+                    arrival = arrivals.recv() => arrival,
+                    Some(()) = OptionFuture::from(alarm.map(Alarm::wait)) => None,
+                }
+            };
             if unread.iter().all(|at| self.partitions[*at].is_cold)
-                && let Ok(Some(arrival)) = timeout_at(until, arrivals.recv()).await
+                && let Ok(Some(arrival)) = timeout_at(until, arrival).await
             {
                 let rest = std::iter::from_fn(|| arrivals.try_recv().ok());
                 for (at, read) in [arrival].into_iter().chain(rest) {

@@ -1,6 +1,7 @@
 //! One client connection. Replies leave in the order of the requests. A Produce request starts as
 //! soon as it arrives; any other is decoded only in its turn.
 
+mod consumer;
 mod enlist;
 mod incoming;
 
@@ -21,10 +22,10 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use self::consumer::Consumer;
 use self::enlist::Enlisted;
 use self::incoming::Incoming;
-use crate::api::fetch::Fetcher;
-use crate::api::offsets_topic::fetch_with_view;
+use crate::api::fetch::Fetched;
 use crate::api::produce::{Producer, Submitted};
 use crate::budget::throttle::{HEAD_SIZE, Metered, classify};
 use crate::budget::{Charge, ELEMENT_SIZE, Owner};
@@ -361,7 +362,7 @@ impl Connection<'_> {
         mut disconnected: oneshot::Receiver<()>,
     ) -> Option<()> {
         let (broker, mut announced) = (self.broker, None);
-        let mut fetcher = Fetcher::new(&broker.cluster, &broker.budget, &broker.counters);
+        let mut consumer = Consumer::new(broker);
         loop {
             let next = tokio::select! {
                 biased;
@@ -444,7 +445,7 @@ impl Connection<'_> {
                         {
                             return frame.map(Slices::from);
                         }
-                        self.answer(&header, query, &user, metered, &mut fetcher, &mut charge)
+                        self.answer(&header, query, &user, metered, &mut consumer, &mut charge)
                             .await
                     };
                     let frame = tokio::select! {
@@ -475,7 +476,7 @@ impl Connection<'_> {
         query: Query,
         user: &User,
         metered: Option<Metered>,
-        fetcher: &mut Fetcher<'_>,
+        consumer: &mut Consumer<'_>,
         charge: &mut Charge,
     ) -> Option<Slices> {
         let Query::Fetch(mut request) = query else {
@@ -490,24 +491,15 @@ impl Connection<'_> {
             (request.follows_leaders, request.rack) = (false, String::new());
         }
         if let Some(metered) = &metered {
-            if metered.is_overdue {
-                (request.topics, request.wait) = (Vec::new(), Duration::ZERO);
-            }
             request.size_max = request.size_max.min(metered.fetch_size_max());
             request.size_min = request.size_min.min(request.size_max);
         }
-        let mut records = self.broker.budget.records.charge(&user.owner, 0);
-        let (mut response, slices) = fetch_with_view(
-            &self.broker.cluster,
-            &self.broker.budget,
-            &self.broker.counters,
-            fetcher,
-            user,
-            request,
-            &mut records,
-        )
-        .await;
-        *charge = records;
+        let is_over_quota = metered.as_ref().is_some_and(|it| it.is_overdue);
+        let Fetched {
+            mut response,
+            records: slices,
+            ..
+        } = consumer.fetch(user, request, is_over_quota, charge).await;
         if let Some(mut metered) = metered {
             metered.charge(slices.iter().map(Slices::len).sum());
             response.throttle_time_ms =

@@ -358,6 +358,8 @@ impl Scrape {
             ("fenced", kafka.fenced_heartbeats.load(Ordering::Relaxed)),
             ("refused", kafka.refused_heartbeats.load(Ordering::Relaxed)),
         ])?;
+        out.counter("kafka_fetch_sessions", "Fetch sessions that consumers have asked for.", kafka.wanted_sessions.load(Ordering::Relaxed))?;
+        out.counter("kafka_refused_fetch_sessions", "Fetch sessions that were refused for lack of memory.", kafka.refused_sessions.load(Ordering::Relaxed))?;
         let count = kafka.rewinds.load(Ordering::Relaxed);
         out.counter("kafka_rewinds", "Times that a consumer was told where a restore or recovery has cut a partition.", count)
     }

@@ -1,0 +1,201 @@
+//! Fetch sessions (KIP-227), without I/O. A consumer names only the partitions whose position has changed, and is
+//! told only of those that have news.
+//!
+//! A session belongs to its connection. Once a second, a *sweep* reads all its partitions, and parks those that have
+//! had no news since the sweep before. Between sweeps, a parked partition costs nothing until it rings the alarm.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use kafka_protocol::messages::fetch_response::PartitionData;
+use tokio::time::Instant;
+
+use super::Fetched;
+use crate::cluster::tails::{Alarm, Source};
+use crate::wire::Code;
+use crate::wire::request::{ByPartition, Fetch, Position, TopicRef};
+
+/// The longest time for which a parked partition's leader, rights, start and high watermark are not checked.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// The memory of a partition, without its topic's name.
+const PARTITION_SIZE: usize = 160;
+
+type Key = (Rc<TopicRef>, i32);
+
+struct Cached {
+    position: Position,
+    /// The start, stable end and end that the consumer has been told.
+    told: Option<[i64; 3]>,
+    /// Partitions are read in this order. One that gets records goes last, so that a size limit starves none.
+    rank: u64,
+    has_had_news: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Session {
+    id: i32,
+    /// That of the next request.
+    epoch: i32,
+    has_topic_ids: bool,
+    partitions: BTreeMap<Key, Cached>,
+    memory_size: usize,
+    next_rank: u64,
+    /// The partitions that each request reads.
+    active: BTreeSet<Key>,
+    /// By their number in the alarm.
+    parked: Vec<Key>,
+    alarm: Rc<Alarm>,
+    swept_at: Option<Instant>,
+    /// The present read is a sweep that may park partitions.
+    may_park: bool,
+}
+
+fn memory_size(topic: &TopicRef) -> usize {
+    PARTITION_SIZE + topic.fields().0.len()
+}
+
+impl Session {
+    pub(crate) fn open(id: i32, request: &Fetch) -> Self {
+        let mut session = Self {
+            id,
+            has_topic_ids: request.has_topic_ids,
+            ..Self::default()
+        };
+        session.apply(request);
+        session
+    }
+
+    pub(crate) fn id(&self) -> i32 {
+        self.id
+    }
+
+    pub(crate) fn memory_size(&self) -> usize {
+        self.memory_size
+    }
+
+    /// `None` unless a partition is parked.
+    pub(crate) fn alarm(&self) -> Option<&Alarm> {
+        (!self.parked.is_empty()).then_some(&self.alarm)
+    }
+
+    /// Takes the changes of an incremental request. After an error, the consumer opens another session.
+    pub(crate) fn update(&mut self, request: &Fetch) -> Result<(), Code> {
+        if request.session_epoch != self.epoch {
+            return Err(Code::InvalidFetchSessionEpoch);
+        } else if request.has_topic_ids != self.has_topic_ids {
+            return Err(Code::FetchSessionTopicIdError);
+        }
+        self.apply(request);
+        Ok(())
+    }
+
+    fn apply(&mut self, request: &Fetch) {
+        self.epoch = self.epoch.checked_add(1).unwrap_or(1);
+        for (topic, positions) in &request.topics {
+            let topic = Rc::new(topic.clone());
+            for &(index, position) in positions {
+                let key = (Rc::clone(&topic), index);
+                let cached = self.partitions.entry(key.clone()).or_insert_with(|| {
+                    self.memory_size += memory_size(&topic);
+                    self.next_rank += 1;
+                    Cached {
+                        position,
+                        told: None,
+                        rank: self.next_rank,
+                        has_had_news: false,
+                    }
+                });
+                cached.position = position;
+                self.active.insert(key);
+            }
+        }
+        for (topic, indexes) in &request.forgotten {
+            let topic = Rc::new(topic.clone());
+            for key in indexes.iter().map(|index| (Rc::clone(&topic), *index)) {
+                self.active.remove(&key);
+                if self.partitions.remove(&key).is_some() {
+                    self.memory_size -= memory_size(&topic);
+                }
+            }
+        }
+    }
+
+    /// The partitions to read now. Parking needs a request that waits, and that any record ends.
+    pub(crate) fn due(&mut self, request: &Fetch, now: Instant) -> ByPartition<Position, TopicRef> {
+        let allows_parking = request.size_min == 1 && !request.wait.is_zero();
+        let is_sweep = !allows_parking || self.swept_at.is_none_or(|at| now >= at + SWEEP_INTERVAL);
+        self.may_park = is_sweep && allows_parking;
+        if is_sweep {
+            self.active = self.partitions.keys().cloned().collect();
+            (self.parked, self.alarm, self.swept_at) = (Vec::new(), Rc::default(), Some(now));
+        }
+        for key in self.alarm.take().into_iter().map(|at| &self.parked[at]) {
+            if self.partitions.contains_key(key) {
+                self.active.insert(key.clone());
+            }
+        }
+        let mut due = Vec::from_iter(self.active.iter().map(|it| (it, &self.partitions[it])));
+        due.sort_unstable_by_key(|(_, cached)| cached.rank);
+        let topics = due.chunk_by(|a, b| a.0.0 == b.0.0).map(|run| {
+            let positions = run.iter().map(|(key, cached)| (key.1, cached.position));
+            (TopicRef::clone(&run[0].0.0), positions.collect())
+        });
+        topics.collect()
+    }
+
+    /// Removes the partitions without news from the response to [`due`](Self::due). `park` is given a partition's
+    /// source, position, alarm and number. It returns false if no poll would see the partition's next record.
+    pub(crate) fn filter(
+        &mut self,
+        fetched: &mut Fetched,
+        mut park: impl FnMut(Source, u64, &Rc<Alarm>, usize) -> bool,
+    ) {
+        let mut all_records = std::mem::take(&mut fetched.records).into_iter();
+        let mut sources = std::mem::take(&mut fetched.sources).into_iter();
+        fetched.response.session_id = self.id;
+        fetched.response.responses.retain_mut(|topic| {
+            let name = Rc::new(match self.has_topic_ids {
+                true => TopicRef::Id(topic.topic_id),
+                false => TopicRef::Name(topic.topic.to_string()),
+            });
+            topic.partitions.retain(|data| {
+                let (records, source) = (all_records.next().unwrap_or_default(), sources.next());
+                let key = (Rc::clone(&name), data.partition_index);
+                let cached = self.partitions.get_mut(&key).expect("it was due");
+                let told = std::mem::replace(&mut cached.told, offsets_of(data));
+                let has_news = !records.is_empty() || told.is_none() || told != cached.told;
+                if !records.is_empty() {
+                    self.next_rank += 1;
+                    cached.rank = self.next_rank;
+                }
+                let is_quiet = !has_news && !cached.has_had_news;
+                cached.has_had_news = has_news || cached.has_had_news && !self.may_park;
+                let next = cached.position.offset.cast_unsigned();
+                if has_news {
+                    fetched.records.push(records);
+                } else if let Some(source) = source.filter(|_| is_quiet && self.may_park)
+                    && park(source, next, &self.alarm, self.parked.len())
+                {
+                    self.parked.extend(self.active.take(&key));
+                }
+                has_news
+            });
+            !topic.partitions.is_empty()
+        });
+    }
+}
+
+/// `None` if the consumer is told to do something. Every response repeats that.
+fn offsets_of(it: &PartitionData) -> Option<[i64; 3]> {
+    let is_plain =
+        it.error_code == 0 && it.preferred_read_replica.0 < 0 && it.diverging_epoch.end_offset < 0;
+    is_plain.then_some([
+        it.log_start_offset,
+        it.last_stable_offset,
+        it.high_watermark,
+    ])
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,127 @@
+//! Answers a connection's fetches, within its fetch session if it has one.
+
+use std::sync::atomic::Ordering;
+
+use tokio::time::Instant;
+
+use crate::api::fetch::session::Session;
+use crate::api::fetch::{Fetched, Fetcher, WAIT_MAX};
+use crate::api::offsets_topic::fetch_with_view;
+use crate::budget::{Charge, ELEMENT_SIZE};
+use crate::cluster::tails::Alarm;
+use crate::security::access::User;
+use crate::server::Broker;
+use crate::wire::Code;
+use crate::wire::request::Fetch;
+
+/// The epochs of requests that list all partitions. Both end the session that the request names.
+const OPENING_EPOCH: i32 = 0;
+const CLOSING_EPOCH: i32 = -1;
+
+pub(super) struct Consumer<'a> {
+    broker: &'a Broker,
+    fetcher: Fetcher<'a>,
+    session: Option<(Session, Charge)>,
+}
+
+impl<'a> Consumer<'a> {
+    pub(super) fn new(broker: &'a Broker) -> Self {
+        Self {
+            broker,
+            fetcher: Fetcher::new(&broker.cluster, &broker.budget, &broker.counters),
+            session: None,
+        }
+    }
+
+    /// `charge` holds the memory of the request, and afterwards that of the records. A request that is over its
+    /// quota gets an empty response.
+    pub(super) async fn fetch(
+        &mut self,
+        user: &User,
+        mut request: Fetch,
+        is_over_quota: bool,
+        charge: &mut Charge,
+    ) -> Fetched {
+        let (broker, mut fetched) = (self.broker, Fetched::default());
+        let has_session = match self.find_session(user, &request, is_over_quota) {
+            Ok(has_session) => has_session,
+            Err(code) => {
+                fetched.response.error_code = code.code();
+                return fetched;
+            }
+        };
+        let mut session = (self.session.as_mut().map(|it| &mut it.0)).filter(|_| has_session);
+        if is_over_quota || session.is_none() && request.topics.is_empty() {
+            fetched.response.session_id = session.map_or(0, |it| it.id());
+            return fetched;
+        }
+        let deadline = Instant::now() + request.wait.min(WAIT_MAX);
+        let mut records = broker.budget.records.charge(&user.owner, 0);
+        loop {
+            let (now, mut topics) = (Instant::now(), std::mem::take(&mut request.topics));
+            if let Some(session) = &mut session {
+                topics = session.due(&request, now);
+                charge.set(topics.iter().map(|it| it.1.len()).sum::<usize>() * ELEMENT_SIZE);
+            }
+            let due = Fetch {
+                wait: deadline.saturating_duration_since(now),
+                topics,
+                ..request.clone()
+            };
+            let alarm = session.as_ref().and_then(|it| it.alarm());
+            fetched = fetch_with_view(&mut self.fetcher, user, due, alarm, &mut records).await;
+            let Some(session) = &mut session else { break };
+            session.filter(&mut fetched, |source, next, alarm, number| {
+                broker.cluster.tails().park(source, next, alarm, number)
+            });
+            let is_woken = session.alarm().is_some_and(Alarm::has_rung);
+            if !is_woken || !fetched.records.is_empty() || Instant::now() >= deadline {
+                break;
+            }
+        }
+        *charge = records;
+        fetched
+    }
+
+    /// Opens, updates or closes the session. Returns whether the request is in it.
+    fn find_session(
+        &mut self,
+        user: &User,
+        request: &Fetch,
+        is_over_quota: bool,
+    ) -> Result<bool, Code> {
+        let (pool, counters) = (&self.broker.budget.sessions, &self.broker.counters);
+        let is_named = |it: &mut (Session, Charge)| it.0.id() == request.session_id;
+        match request.session_epoch {
+            CLOSING_EPOCH => _ = self.session.take_if(is_named),
+            OPENING_EPOCH => {
+                self.session = None;
+                // Clients take an empty response to mean that they have no session.
+                if is_over_quota || request.topics.is_empty() {
+                    return Ok(false);
+                }
+                let number = counters.wanted_sessions.fetch_add(1, Ordering::Relaxed);
+                let session = Session::open((number % i32::MAX as u64) as i32 + 1, request);
+                let charge = pool.charge(&user.owner, session.memory_size());
+                if pool.free(&user.owner) == 0 {
+                    counters.refused_sessions.fetch_add(1, Ordering::Relaxed);
+                    return Ok(false);
+                }
+                self.session = Some((session, charge));
+            }
+            _ => {
+                let found = self.session.take_if(is_named);
+                let (mut session, mut charge) = found.ok_or(Code::FetchSessionIdNotFound)?;
+                let size_before = session.memory_size();
+                let updated = session.update(request);
+                charge.set(session.memory_size());
+                if session.memory_size() > size_before && pool.free(&user.owner) == 0 {
+                    return Err(Code::FetchSessionIdNotFound);
+                }
+                self.session = Some((session, charge));
+                updated?;
+            }
+        }
+        Ok(request.session_epoch != CLOSING_EPOCH)
+    }
+}
