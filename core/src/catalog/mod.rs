@@ -13,6 +13,7 @@ pub mod caller;
 mod change;
 mod count;
 mod disk;
+mod edit;
 mod entry;
 mod epochs;
 mod expiry;
@@ -45,7 +46,6 @@ use self::access::Policy;
 pub use self::change::{Change, Check, LogOptions, Plan, Refusal, Tolerance, is_valid_name};
 pub use self::disk::Disk;
 pub use self::entry::{Action, Edit, Entry, Outcome};
-use self::entry::{NewLog, Roster};
 #[doc(hidden)]
 pub use self::expiry::{Expiries, Expiry};
 pub use self::follower::{Applied, FollowError, Follower};
@@ -62,11 +62,8 @@ pub use self::wait::{Obstacle, Wait};
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease::Leases;
 pub use crate::limits::NODE_COUNT_MAX;
-use crate::limits::SHARD_COUNT_MAX;
 pub use crate::topology::era_of;
-use crate::topology::{
-    CATALOG, CATALOG_NAME, Compaction, Level, Log, Node, Topology, is_default, replication_factor,
-};
+use crate::topology::{CATALOG, CATALOG_NAME, Level, Log, Topology, is_default};
 
 /// Operations kept for `member history`.
 const HISTORY_COUNT_MAX: usize = 1024;
@@ -403,221 +400,6 @@ impl Catalog {
             self.decisions = Decisions::starting(self.era());
         }
         self.topology.level = self.topology.level.max(level);
-    }
-
-    fn edit(&mut self, time: UnixSeconds, summary: String, edit: Edit) -> Result<Outcome, Refusal> {
-        match edit {
-            Edit::CreateLogs {
-                nodes,
-                logs,
-                retention,
-                wanted,
-                has_spare,
-                is_assigned,
-                granularity,
-                mut settings,
-                compaction,
-                record_size_max,
-                storage,
-            } => {
-                let first = self.topology.next_group;
-                self.check_settings(first, &settings)?;
-                let checked = self.check_new_logs(&nodes, &logs, compaction)?;
-                let epoch = storage.restoring.map(|_| self.next_epoch(time));
-                for (mut log, NewLog(.., places)) in checked.into_iter().zip(&logs) {
-                    self.give_first_epoch(&mut log, epoch);
-                    log.has_spare = has_spare;
-                    if is_assigned {
-                        log.assigned = nodes.in_order(places).expect("they are checked");
-                        (log.assigned).truncate(replication_factor(places.len(), has_spare));
-                    }
-                    (log.retention, log.granularity) = (retention, granularity);
-                    log.settings = std::mem::take(&mut settings);
-                    log.record_size_max = record_size_max;
-                    self.topology
-                        .logs
-                        .insert(self.topology.next_group, Arc::new(log));
-                    if let Some(count) = wanted {
-                        self.set_wanted_count(self.topology.next_group, count);
-                    }
-                    self.topology.next_group.0 += 1;
-                }
-                for group in first.0..self.topology.next_group.0 {
-                    self.change_compaction(GroupId(group), compaction);
-                    self.change_storage(GroupId(group), storage);
-                }
-                return Ok(Outcome::Done);
-            }
-            Edit::DeleteLogs { groups } => {
-                for group in groups.into_iter().filter(|group| *group != CATALOG) {
-                    self.retire_epochs(group, time);
-                    self.remove_log(group);
-                }
-                return Ok(Outcome::Done);
-            }
-            Edit::StartEpochs { cuts } if cuts.is_empty() => return Ok(Outcome::Done),
-            Edit::StartEpochs { cuts } => self.cut_logs(cuts, time),
-            Edit::AlterLogs {
-                retention,
-                moves,
-                wanted,
-                has_spare,
-                granularity,
-                settings,
-                compaction,
-                record_size_max,
-                storage,
-            } => {
-                let outcome = match moves {
-                    Some(moves) => self.start(time, summary, moves)?,
-                    None => Outcome::Done,
-                };
-                for (group, count) in wanted {
-                    self.set_wanted_count(group, count);
-                    self.alter(group, |log| {
-                        (log.assigned, log.has_spare) = (Vec::new(), has_spare)
-                    });
-                }
-                for (limits, groups) in retention {
-                    for group in groups {
-                        self.alter(group, |log| log.retention = Some(limits));
-                    }
-                }
-                if let Some((change, groups)) = granularity {
-                    for group in groups {
-                        self.alter(group, |log| {
-                            log.granularity = log.granularity.changed(change)
-                        });
-                    }
-                }
-                if let Some((change, groups)) = compaction {
-                    for group in groups {
-                        self.change_compaction(group, change);
-                    }
-                }
-                if let Some((change, groups)) = storage {
-                    groups
-                        .into_iter()
-                        .for_each(|it| self.change_storage(it, change));
-                }
-                if let Some((size, groups)) = record_size_max {
-                    for group in groups {
-                        self.alter(group, |log| log.record_size_max = size);
-                    }
-                }
-                if let Some((group, settings)) = settings {
-                    self.alter(group, |log| log.settings = settings);
-                }
-                return Ok(outcome);
-            }
-            Edit::Move(moves) => return self.start(time, summary, moves),
-            Edit::Reassign { moves, logs } => return self.reassign(time, summary, &moves, &logs),
-            Edit::Cancel { operation } => return self.cancel(time, operation),
-            Edit::Register {
-                node,
-                name,
-                address,
-                rack,
-                replaces,
-            } => {
-                if self.members.contains_key(&node) || node == NodeId(0) {
-                    return Err(Refusal::outdated());
-                }
-                self.unregister(&replaces);
-                Arc::make_mut(&mut self.policy).removed_nodes.remove(&name);
-                let since = self.topology.revision + 1;
-                self.members.insert(
-                    node,
-                    Member {
-                        rack,
-                        since,
-                        is_joining: true,
-                        ..Member::default()
-                    },
-                );
-                self.topology.nodes.insert(
-                    node,
-                    Arc::new(Node {
-                        name,
-                        address,
-                        avoids_leading: false,
-                    }),
-                );
-            }
-            Edit::SetUser { name, user } => Arc::make_mut(&mut self.policy).set_user(name, user),
-            Edit::Access(changes) => {
-                let policy = Arc::make_mut(&mut self.policy);
-                changes.iter().for_each(|it| policy.change(it));
-                // Tools make thousands of these, which must not displace the rest of the history.
-                return Ok(Outcome::Done);
-            }
-            Edit::LimitMoveRate { bytes_per_second } => {
-                self.topology.move_rate_limit = bytes_per_second;
-                self.suspended_move_rate = None;
-            }
-            Edit::ThrottleMoves { bytes_per_second } => {
-                let limit = self.topology.move_rate_limit;
-                let own = self.suspended_move_rate.unwrap_or(MoveRate { limit });
-                self.topology.move_rate_limit = bytes_per_second.or(own.limit);
-                self.suspended_move_rate = bytes_per_second.and(Some(own));
-            }
-            Edit::SetArchive {
-                location,
-                id,
-                takes_over,
-            } => self.set_archive(location, id, takes_over),
-            Edit::AbandonArchive { location, id } => self.abandon_archive(location, id),
-            Edit::HealAfter { millis } => self.heal_after_ms = millis,
-            Edit::SetLevel { level } => self.raise_level(level),
-            Edit::Unregister { nodes } => self.remove_members(&nodes),
-            Edit::SetAddress { node, address } => {
-                self.members
-                    .get_mut(&node)
-                    .ok_or_else(Refusal::outdated)?
-                    .has_set_address = true;
-                self.set_address(node, address);
-            }
-            Edit::Drain { node, is_drained } => {
-                self.members
-                    .get_mut(&node)
-                    .ok_or_else(Refusal::outdated)?
-                    .is_drained = is_drained;
-            }
-            Edit::Settings {
-                shard_count,
-                replace_dead_after_ms,
-            } => {
-                if !(self.topology.shard_count..=SHARD_COUNT_MAX as u16).contains(&shard_count) {
-                    return Err(Refusal::outdated());
-                }
-                self.topology.shard_count = shard_count;
-                self.replace_dead_after_ms = replace_dead_after_ms;
-            }
-        }
-        Ok(Outcome::Operation(self.record(time, summary).id))
-    }
-
-    fn check_new_logs(
-        &self,
-        nodes: &Roster,
-        logs: &[NewLog],
-        compaction: Compaction,
-    ) -> Result<Vec<Log>, Refusal> {
-        let names = logs.iter().map(|NewLog(name, ..)| name.as_str());
-        let kept = Self::new_kept_names(compaction, names.clone())?;
-        self.check_new_names(&Vec::from_iter(names), &kept)?;
-        let check = |NewLog(name, shard, places): &NewLog| {
-            let voters = nodes.resolve(places)?;
-            let is_valid = shard.0 < self.topology.shard_count
-                && voters.iter().all(|node| self.takes_replicas(*node));
-            is_valid.then(|| Log {
-                restores: self.restores_of_new_log(),
-                ..Log::new(name, *shard, voters)
-            })
-        };
-        logs.iter()
-            .map(|log| check(log).ok_or_else(Refusal::outdated))
-            .collect()
     }
 
     fn alter(&mut self, group: GroupId, alter: impl FnOnce(&mut Log)) {

@@ -1,7 +1,8 @@
 //! The operator: changes settings, topics and members, takes and restores backups, and causes faults.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
+mod archive;
+mod backups;
+
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
@@ -19,6 +20,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use self::backups::Backup;
 use super::access::Access;
 use super::cluster::{Cluster, binary};
 use super::data::{LARGE_SIZE_MAX, Record, pick};
@@ -29,7 +31,7 @@ use super::settings::Settings;
 use super::{DURATION, Era, LOGS, TOPICS, World, audit, lock};
 use crate::backup::stores::Location;
 use crate::kafka::placement::{describe, reassign, reassignments};
-use crate::tiering::{Outage, point};
+use crate::tiering::Outage;
 
 enum Fault {
     Killed(String),
@@ -37,14 +39,6 @@ enum Fault {
     Filled(Vec<PathBuf>),
     Hung(Frozen),
     Archive(Outage),
-}
-
-/// A backup that has succeeded.
-struct Backup {
-    id: String,
-    time: Range<Instant>,
-    /// A restore adds markers after them.
-    ends: BTreeMap<String, u64>,
 }
 
 pub(super) struct Operator<'a> {
@@ -129,90 +123,6 @@ impl<'a> Operator<'a> {
         self.run(&format!(
             "topic create {topic} -p {count} --if-not-exists {flags} {segments} -c max.message.bytes={size_max}"
         ));
-    }
-
-    /// A restored cluster uses the same location as the lost one.
-    fn set_archive(&mut self) {
-        let link = match self.archive.clone() {
-            Some((link, _)) => link,
-            None => self.use_volume("archive", 0),
-        };
-        self.run(&format!("cluster set --archive {}", link.display()));
-    }
-
-    fn volume(&self, number: u32) -> PathBuf {
-        self.home.path().join(format!("volume-{number}"))
-    }
-
-    fn use_volume(&mut self, link: &str, number: u32) -> PathBuf {
-        let link = self.home.path().join(link);
-        point(&link, &self.volume(number));
-        self.archive.insert((link, number)).0.clone()
-    }
-
-    /// Pauses the uploads, and moves the archive to a new volume or abandons it. The old volume is then lost.
-    fn replace_archive(&mut self) {
-        let Some((link, number)) = self.archive.clone() else {
-            return;
-        };
-        self.heal();
-        let (world, old, new) = (self.world, self.volume(number), self.volume(number + 1));
-        let settings =
-            TOPICS.map(|(topic, logs)| (topic, logs, world.reference().log(logs[0]).settings()));
-        let tiered = Vec::from_iter(settings.into_iter().filter(|it| it.2.tiering.is_some()));
-        for &(topic, logs, mut settings) in &tiered {
-            settings.tiering.iter_mut().for_each(|it| it.2 = true);
-            self.alter(topic, logs, settings);
-        }
-        eventually("the uploads have ended", || {
-            let before = old.list(".");
-            std::thread::sleep(Duration::from_secs(2));
-            old.list(".").iter().all(|it| before.contains(it))
-        });
-        let name = match self.rng.bool() {
-            true => link.file_name().unwrap().display().to_string(),
-            false => format!("archive-{number}"),
-        };
-        if self.rng.u8(..3) == 0 {
-            world.note(format_args!("abandon the archive for {name}"));
-            let link = self.use_volume(&name, number + 1);
-            let abandon = format!("cluster set --archive {} --abandon-archive", link.display());
-            let plan = world.persist("the plan", |_| {
-                let plan = self.cluster.fleet().run(&format!("{abandon} --dry-run"));
-                (!plan.contains("unknown"))
-                    .then(|| plan.clone())
-                    .ok_or(plan)
-            });
-            for (_, lost) in plan.lines().filter_map(|it| it.split_once("lose offsets ")) {
-                let words = Vec::from_iter(lost.split(' '));
-                let mut reference = world.reference();
-                let log = reference.log(words[4]);
-                log.trimmed_to = log.trimmed_to.max(words[2].parse::<u64>().unwrap() + 1);
-            }
-            self.run(&format!("{abandon} --yes"));
-        } else {
-            world.note(format_args!("move the archive to {name}"));
-            // Objects that are deleted meanwhile make it fail.
-            feed(command("cp", "-a").arg(&old).arg(&new), b"");
-            self.use_volume(&name, number + 1);
-            self.set_archive();
-        }
-        eventually("the old volume is lost", || {
-            std::fs::remove_dir_all(&old).is_ok()
-        });
-        for (topic, logs, settings) in tiered {
-            self.alter(topic, logs, settings);
-        }
-    }
-
-    /// It runs beside a backup.
-    fn prune(&mut self) {
-        self.world.note("prune the backups");
-        let args = format!("backup prune {} --keep 2", self.location());
-        let report = self.cluster.fleet().json(&args);
-        let deleted = report["deleted"].as_array().unwrap();
-        self.backups
-            .retain(|backup| deleted.iter().all(|it| *it != backup.id));
     }
 
     /// Acts for [`DURATION`], and ends without a fault.
@@ -535,139 +445,6 @@ impl<'a> Operator<'a> {
         }
         fleet.running.remove(&name);
         *lock(&self.world.endpoints) = fleet.endpoints();
-    }
-
-    fn location(&self) -> String {
-        let restores = self.world.attempt(|era| era.restores);
-        format!("{}/{restores}", self.home.path().display())
-    }
-
-    /// It runs beside the next actions.
-    fn start_backup(&mut self) {
-        if self.running_backup.is_some() {
-            return;
-        }
-        self.world.note("start a backup");
-        let args = format!("backup create {} -o json", self.location());
-        let mut command = self.cluster.fleet().command(&args);
-        self.running_backup = Some(std::thread::spawn(move || {
-            let (began, output) = (Instant::now(), feed(&mut command, b""));
-            output
-                .status
-                .success()
-                .then_some(())
-                .ok_or_else(|| stderr(&output))?;
-            let report = json(&output);
-            let text = |it: &Value| it.as_str().unwrap().to_owned();
-            let end = |it: &Value| (text(&it["name"]), text(&it["end_offset"]).parse().unwrap());
-            let ends = report["logs"].as_array().unwrap().iter().map(end);
-            Ok(Backup {
-                id: text(&report["id"]),
-                ends: ends.filter(|it| LOGS.contains(&&*it.0)).collect(),
-                time: began..Instant::now(),
-            })
-        }));
-    }
-
-    fn await_backup(&mut self) {
-        match self.running_backup.take().map(|it| it.join().unwrap()) {
-            Some(Ok(backup)) => {
-                self.world
-                    .note(format_args!("backup {} is complete", backup.id));
-                self.backups.push(backup);
-            }
-            Some(Err(error)) => self
-                .world
-                .note(format_args!("the backup fails: {:.200}", error.trim())),
-            None => {}
-        }
-    }
-
-    /// Restores any backup, and turns `reference` into the new cluster's model.
-    fn restore(
-        &mut self,
-        location: &str,
-        addresses: &[String],
-        brokers: &[String],
-        reference: &Mutex<Reference>,
-    ) -> (Cluster, Session, Access) {
-        let backup = self.rng.choice(&self.backups).unwrap();
-        self.world.note(format_args!(
-            "restore backup {} on {} nodes",
-            backup.id,
-            addresses.len()
-        ));
-        // One topic comes back through the running cluster.
-        let ((topic, _), id) = (pick(&mut self.rng, &TOPICS), &backup.id);
-        let (args, restored_at) = (
-            format!("--id {id} --shards 1 --defer {topic}"),
-            Instant::now(),
-        );
-        let mut cluster = Cluster::restore(location, addresses, &args, brokers);
-        (cluster.fleet()).run(&format!("backup restore-log {location} {topic} --id {id}"));
-        let session = Session::connect(cluster.fleet().endpoints(), Era::default()).unwrap();
-        lock(reference).restore(backup.time.clone(), restored_at, &backup.ends);
-        let access = self.access.check(cluster.fleet(), backup.time.clone());
-        (cluster, session, access)
-    }
-
-    /// Restores a backup beside the running cluster, and reads it before and after its cleaner has looked.
-    fn drill(&mut self) {
-        self.heal();
-        let reference = Mutex::new(self.world.reference().clone());
-        let (_cluster, session, _) = self.restore(
-            &self.location(),
-            &[unused_address()],
-            &[unused_address()],
-            &reference,
-        );
-        for pause in [0, 1500] {
-            std::thread::sleep(Duration::from_millis(pause));
-            for log in LOGS {
-                self.world.persist("the restored cluster", |_| {
-                    audit::read_all(&session, &reference, log)
-                });
-            }
-        }
-    }
-
-    /// Loses all nodes, and restores a backup at their addresses. The clients keep their state.
-    fn lose_and_restore(&mut self) {
-        self.heal();
-        self.await_backup();
-        if self.backups.is_empty() {
-            self.start_backup();
-            self.await_backup();
-            assert!(!self.backups.is_empty(), "a backup fails without a fault");
-            std::thread::sleep(Duration::from_secs(1));
-        }
-        let (world, location) = (self.world, self.location());
-        let mut era = world.era.write().unwrap_or_else(PoisonError::into_inner);
-        era.restores += 1;
-        let old_end = world.reference().log(LOGS[0]).end();
-        let addresses = self.cluster.fleet().endpoints();
-        self.cluster.fleet().running.clear();
-        let (cluster, _, access) =
-            self.restore(&location, &addresses, &world.brokers, &world.reference);
-        (*self.cluster, self.access) = (cluster, access);
-        if world.mix.tiering {
-            self.set_archive();
-        }
-        self.backups.clear();
-        let end = world.reference().log(LOGS[0]).restored_end;
-        let group_end = end.min(*lock(&world.group_end));
-        *lock(&world.group_end) = group_end;
-        // The backup may have any of the settings that the model now allows.
-        for (topic, logs) in TOPICS {
-            let settings = world.reference().log(logs[0]).settings();
-            self.alter(topic, logs, settings);
-        }
-        let mut session = Session::connect(addresses, *era).unwrap();
-        drop(era);
-        // A writer with a backlog uses the lost offsets again.
-        let count = old_end.saturating_sub(end).min(9000) as u32;
-        let backlog = (0..=count).map(|it| Record::small(3_000_000 + it));
-        session.append(world, LOGS[0], backlog.collect());
     }
 
     /// Without faults and writers, everything that must disappear does, and nothing else.

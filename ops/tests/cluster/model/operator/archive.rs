@@ -1,0 +1,87 @@
+//! The operator sets, moves and abandons the archive.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ringwood_testing::{command, eventually, feed};
+
+use super::super::TOPICS;
+use super::Operator;
+use crate::backup::stores::Location;
+use crate::tiering::point;
+
+impl Operator<'_> {
+    /// A restored cluster uses the same location as the lost one.
+    pub(super) fn set_archive(&mut self) {
+        let link = match self.archive.clone() {
+            Some((link, _)) => link,
+            None => self.use_volume("archive", 0),
+        };
+        self.run(&format!("cluster set --archive {}", link.display()));
+    }
+
+    fn volume(&self, number: u32) -> PathBuf {
+        self.home.path().join(format!("volume-{number}"))
+    }
+
+    fn use_volume(&mut self, link: &str, number: u32) -> PathBuf {
+        let link = self.home.path().join(link);
+        point(&link, &self.volume(number));
+        self.archive.insert((link, number)).0.clone()
+    }
+
+    /// Pauses the uploads, and moves the archive to a new volume or abandons it. The old volume is then lost.
+    pub(super) fn replace_archive(&mut self) {
+        let Some((link, number)) = self.archive.clone() else {
+            return;
+        };
+        self.heal();
+        let (world, old, new) = (self.world, self.volume(number), self.volume(number + 1));
+        let settings =
+            TOPICS.map(|(topic, logs)| (topic, logs, world.reference().log(logs[0]).settings()));
+        let tiered = Vec::from_iter(settings.into_iter().filter(|it| it.2.tiering.is_some()));
+        for &(topic, logs, mut settings) in &tiered {
+            settings.tiering.iter_mut().for_each(|it| it.2 = true);
+            self.alter(topic, logs, settings);
+        }
+        eventually("the uploads have ended", || {
+            let before = old.list(".");
+            std::thread::sleep(Duration::from_secs(2));
+            old.list(".").iter().all(|it| before.contains(it))
+        });
+        let name = match self.rng.bool() {
+            true => link.file_name().unwrap().display().to_string(),
+            false => format!("archive-{number}"),
+        };
+        if self.rng.u8(..3) == 0 {
+            world.note(format_args!("abandon the archive for {name}"));
+            let link = self.use_volume(&name, number + 1);
+            let abandon = format!("cluster set --archive {} --abandon-archive", link.display());
+            let plan = world.persist("the plan", |_| {
+                let plan = self.cluster.fleet().run(&format!("{abandon} --dry-run"));
+                (!plan.contains("unknown"))
+                    .then(|| plan.clone())
+                    .ok_or(plan)
+            });
+            for (_, lost) in plan.lines().filter_map(|it| it.split_once("lose offsets ")) {
+                let words = Vec::from_iter(lost.split(' '));
+                let mut reference = world.reference();
+                let log = reference.log(words[4]);
+                log.trimmed_to = log.trimmed_to.max(words[2].parse::<u64>().unwrap() + 1);
+            }
+            self.run(&format!("{abandon} --yes"));
+        } else {
+            world.note(format_args!("move the archive to {name}"));
+            // Objects that are deleted meanwhile make it fail.
+            feed(command("cp", "-a").arg(&old).arg(&new), b"");
+            self.use_volume(&name, number + 1);
+            self.set_archive();
+        }
+        eventually("the old volume is lost", || {
+            std::fs::remove_dir_all(&old).is_ok()
+        });
+        for (topic, logs, settings) in tiered {
+            self.alter(topic, logs, settings);
+        }
+    }
+}
