@@ -22,10 +22,9 @@ fn resume(mut value: u32, mut bytes: &[u8]) -> u32 {
     if bytes.len() <= 3 * SHORT_SIZE {
         while bytes.len() >= 4 {
             let (part, rest) = bytes.split_at(bytes.len().min(SHORT_SIZE));
-            value = match (value, part.len()) {
-                (0, _) => crc_fast::crc32_iscsi(part),
-                (_, ..=64) => resume_in::<64>(value, part),
-                _ => resume_in::<SHORT_SIZE>(value, part),
+            value = match value {
+                0 => crc_fast::crc32_iscsi(part),
+                _ => resume_short(value, part),
             };
             bytes = rest;
         }
@@ -42,9 +41,9 @@ fn resume(mut value: u32, mut bytes: &[u8]) -> u32 {
     }
 }
 
-/// The same for 4 to `SIZE` bytes. A CRC continues from a value if that is added to the next four bytes.
-fn resume_in<const SIZE: usize>(value: u32, bytes: &[u8]) -> u32 {
-    let mut copy = [0; SIZE];
+/// The same for 4 to [`SHORT_SIZE`] bytes. A CRC continues from a value if that is added to the next four bytes.
+fn resume_short(value: u32, bytes: &[u8]) -> u32 {
+    let mut copy = [0; SHORT_SIZE];
     copy[..bytes.len()].copy_from_slice(bytes);
     let first = copy.first_chunk_mut().expect("it has four bytes");
     *first = (u32::from_le_bytes(*first) ^ value).to_le_bytes();
