@@ -4,6 +4,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::manifest::{History, Manifest, Span, Witness};
 use super::marks::Marks;
+use super::records::Records;
 use super::run::{Attempt, Goal, RECORD_OVERHEAD_MAX};
 use crate::client::{Message, StoredMessage};
 
@@ -19,8 +20,7 @@ pub(super) enum Entry {
         manifest_at: Option<u64>,
         /// The run that wrote it. Release 0.1.2 does not store that.
         attempt: Option<Attempt>,
-        /// At least one.
-        records: Vec<StoredMessage>,
+        records: Records,
     },
     Manifest(Manifest),
 }
@@ -127,13 +127,17 @@ impl Manifest {
 impl Entry {
     pub(super) fn decode([first, second]: &[Message; 2]) -> Option<Self> {
         let halves = [first.value.as_deref()?, second.value.as_deref()?];
-        let (mut input, key) = (Input(halves.concat().into()), first.key.clone().map(Input));
-        let entry = match input.0.try_get_u8().ok()? {
-            CHUNK => input.chunk(key.and_then(|mut it| it.attempt()))?,
-            MANIFEST => Self::Manifest(input.manifest(key)?),
-            _ => return None,
-        };
-        input.0.is_empty().then_some(entry)
+        let bytes = Bytes::from(halves.concat());
+        let (mut input, key) = (Input(&bytes), first.key.as_deref().map(Input));
+        match input.0.try_get_u8().ok()? {
+            CHUNK => Some(Self::Chunk {
+                manifest_at: input.optional()?,
+                attempt: key.and_then(|mut it| it.attempt()),
+                records: Records::parse(bytes.slice_ref(input.0))?,
+            }),
+            MANIFEST => (input.manifest(key).filter(|_| input.0.is_empty())).map(Self::Manifest),
+            _ => None,
+        }
     }
 }
 
@@ -178,10 +182,12 @@ fn put_field(out: &mut Vec<u8>, field: Option<&[u8]>) {
 }
 
 /// The outer `None` of each result means that the bytes are malformed.
-struct Input(Bytes);
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Input<'a>(pub(super) &'a [u8]);
 
-impl Input {
-    fn number(&mut self) -> Option<u64> {
+impl<'a> Input<'a> {
+    #[inline]
+    pub(super) fn number(&mut self) -> Option<u64> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {
             let byte = self.0.try_get_u8().ok()?;
@@ -194,15 +200,18 @@ impl Input {
     }
 
     /// A number that is small enough for sums and products with small factors.
-    fn bounded(&mut self) -> Option<u64> {
+    #[inline]
+    pub(super) fn bounded(&mut self) -> Option<u64> {
         self.number().filter(|it| *it < 1 << 60)
     }
 
+    #[inline]
     fn optional(&mut self) -> Option<Option<u64>> {
         Some(self.bounded()?.checked_sub(1))
     }
 
-    fn time(&mut self) -> Option<Option<i64>> {
+    #[inline]
+    pub(super) fn time(&mut self) -> Option<Option<i64>> {
         match self.0.try_get_u8().ok()? {
             0 => Some(None),
             1 => self.0.try_get_i64_le().ok().map(Some),
@@ -210,12 +219,11 @@ impl Input {
         }
     }
 
-    fn field(&mut self) -> Option<Option<Bytes>> {
+    #[inline]
+    pub(super) fn field(&mut self) -> Option<Option<&'a [u8]>> {
         match self.optional()? {
             None => Some(None),
-            Some(size) => {
-                (size <= self.0.len() as u64).then(|| Some(self.0.split_to(size as usize)))
-            }
+            Some(size) => self.0.split_off(..usize::try_from(size).ok()?).map(Some),
         }
     }
 
@@ -237,32 +245,6 @@ impl Input {
                 end: self.bounded()?,
                 tombstone_end: self.bounded()?,
             },
-        })
-    }
-
-    fn chunk(&mut self, attempt: Option<Attempt>) -> Option<Entry> {
-        let (manifest_at, mut offset, mut records) = (self.optional()?, 0_u64, Vec::new());
-        while records.is_empty() || !self.0.is_empty() {
-            offset = Some(offset + self.bounded()?).filter(|it| *it < 1 << 60)?;
-            let term = self.number()?;
-            let message = Message {
-                timestamp: self.time()?,
-                key: self.field()?,
-                value: self.field()?,
-                headers: (0..self.number()?)
-                    .map(|_| Some((self.field()??, self.field()?)))
-                    .collect::<Option<_>>()?,
-            };
-            records.push(StoredMessage {
-                offset,
-                term,
-                message,
-            });
-        }
-        Some(Entry::Chunk {
-            manifest_at,
-            attempt,
-            records,
         })
     }
 

@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use super::entry::{Entry, RECORD_COUNT};
 use super::marks::Marks;
+use super::records::Records;
 use super::{Error, Logs};
-use crate::client::{Message, StoredMessage};
+use crate::client::Message;
 use crate::clocks::Dates;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,8 +46,7 @@ pub(super) struct Span {
 }
 
 pub(super) struct StoredChunk {
-    /// At least one.
-    pub(super) records: Vec<StoredMessage>,
+    pub(super) records: Records,
     pub(super) size: u64,
 }
 

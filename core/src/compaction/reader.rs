@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::manifest::Manifest;
+use super::records::Records;
 use super::snapshot::Snapshot;
 use super::{Error, Logs};
-use crate::client::StoredMessage;
 use crate::limits::FETCH_SIZE_MAX;
 
 /// A view remembers where this many reads have ended.
@@ -19,7 +19,7 @@ const RESUME_COUNT_MAX: usize = 32;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kept {
     /// At least one record, from the requested offset on, and the log's start.
-    Records(Vec<StoredMessage>, u64),
+    Records(Vec<Records>, u64),
     /// No record lies between the requested offset and this one, at which the main log continues.
     Resume(u64),
     /// The offset is below the log's start, which is this.
@@ -101,13 +101,13 @@ impl View {
         if from < start {
             return Ok(Kept::Trimmed(start));
         }
-        let (records, number) = self.search(logs, from, size, |_| true).await?;
+        let (records, number) = self.search(logs, from, size, Some).await?;
         let Some(last) = records.last() else {
             return Ok(Kept::Resume(end));
         };
         let mut resumes = self.resumes();
         resumes.truncate(RESUME_COUNT_MAX - 1);
-        resumes.push_front((last.offset + 1, number));
+        resumes.push_front((last.offsets().end, number));
         Ok(Kept::Records(records, start))
     }
 
@@ -126,7 +126,12 @@ impl View {
         let mut after = manifest.chunk_count.min(number + manifest.stride);
         while number + 1 < after {
             let middle = number.midpoint(after);
-            match manifest.read_chunks(logs, middle, 1).await?[0].records[0].offset <= from {
+            match manifest.read_chunks(logs, middle, 1).await?[0]
+                .records
+                .offsets()
+                .start
+                <= from
+            {
                 true => number = middle,
                 false => after = middle,
             }
@@ -134,30 +139,27 @@ impl View {
         Ok(number)
     }
 
-    /// The first matching records from an offset on, and the number of the chunk after theirs.
-    async fn search<L: Logs>(
+    /// What `pick` finds in the first read from an offset on in which it finds anything, and the number of the
+    /// next chunk.
+    async fn search<L: Logs, T>(
         &self,
         logs: &L,
         from: u64,
         size: u32,
-        matches: impl Fn(&StoredMessage) -> bool,
-    ) -> Result<(Vec<StoredMessage>, u64), Error<L::Cause>> {
+        pick: impl Fn(Records) -> Option<T>,
+    ) -> Result<(Vec<T>, u64), Error<L::Cause>> {
         let (manifest, mut number) = (&self.manifest, self.find_chunk(logs, from).await?);
-        let mut records = Vec::new();
-        while records.is_empty() && number < manifest.chunk_count {
+        let mut found = Vec::new();
+        while found.is_empty() && number < manifest.chunk_count {
             let chunks = manifest.read_chunks(logs, number, size).await?;
-            if chunks[0].records[0].offset >= manifest.end {
+            if chunks[0].records.offsets().start >= manifest.end {
                 break;
             }
             number += chunks.len() as u64;
-            records.reserve(chunks.iter().map(|it| it.records.len()).sum());
-            for mut chunk in chunks {
-                (chunk.records)
-                    .retain(|it| (from..manifest.end).contains(&it.offset) && matches(it));
-                records.append(&mut chunk.records);
-            }
+            let records = chunks.into_iter().map(|it| it.records);
+            found.extend(records.filter_map(|it| pick(it.within(from..manifest.end)?)));
         }
-        Ok((records, number))
+        Ok((found, number))
     }
 }
 
@@ -193,9 +195,9 @@ pub async fn find_time<L: Logs>(
             return Ok(Err(manifest.end));
         };
         let from = span.first_offset.max(manifest.start);
-        let matches = |it: &StoredMessage| it.message.timestamp >= Some(time);
-        let (found, _) = view.search(logs, from, FETCH_SIZE_MAX, matches).await?;
-        Ok(found.first().map(|it| it.offset).ok_or(manifest.end))
+        let pick = |it: Records| Some(it.iter().find(|it| it.timestamp >= Some(time))?.offset);
+        let (found, _) = view.search(logs, from, FETCH_SIZE_MAX, pick).await?;
+        Ok(found.first().copied().ok_or(manifest.end))
     })
 }
 

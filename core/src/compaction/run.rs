@@ -40,7 +40,7 @@ impl Sizes {
 }
 
 /// What a run is to do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Goal {
     /// Records below this offset replace earlier ones.
     pub(super) replacing_end: u64,
@@ -54,7 +54,7 @@ pub(super) struct Goal {
 }
 
 /// What another cleaner needs to continue a run. Each of its chunks has it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Attempt {
     pub(super) goal: Goal,
     /// The position of its first chunk.
@@ -198,12 +198,12 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
             let number = output.manifest.chunk_count;
             for chunk in (written.read_chunks(self.logs, number, self.sizes.read)).await? {
                 let mut span = Span {
-                    first_offset: chunk.records[0].offset,
+                    first_offset: chunk.records.offsets().start,
                     time_max: None,
                     size: chunk.size,
                 };
-                for record in &chunk.records {
-                    output.note_tombstone(record);
+                for record in chunk.records.messages() {
+                    output.note_tombstone(&record);
                     span.time_max = span.time_max.max(record.message.timestamp);
                     output.written_end = record.offset + 1;
                 }
@@ -238,7 +238,9 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
         while number < old.chunk_count {
             let chunks = old.read_chunks(self.logs, number, self.sizes.read).await?;
             number += chunks.len() as u64;
-            let records = chunks.into_iter().flat_map(|it| it.records);
+            let records = chunks
+                .into_iter()
+                .flat_map(|it| Vec::from_iter(it.records.messages()));
             for record in records.filter(|it| (from..old.end).contains(&it.offset)) {
                 self.copy(record, index, &mut chunk, output).await?;
             }

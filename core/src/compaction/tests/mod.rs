@@ -179,8 +179,8 @@ impl World {
             }
             match self.read_below(&mut cached, first, next).await {
                 Ok(Kept::Records(page, _)) => {
-                    next = page.last().unwrap().offset + 1;
-                    records.extend(page);
+                    next = page.last().unwrap().offsets().end;
+                    records.extend(page.iter().flat_map(Records::messages));
                 }
                 Ok(Kept::Resume(at)) => {
                     assert!(next < at && at < self.end(), "the end cannot be reached");
@@ -608,10 +608,12 @@ fn the_layout_is_stable_and_damaged_entries_do_not_panic() {
         entries.each_ref().map(|it| it[0].key.clone().unwrap()),
         keys
     );
+    let records = Records::parse(golden[0][2..].into()).unwrap();
+    assert_eq!(Vec::from_iter(records.messages()), [record]);
     let chunk = Entry::Chunk {
         manifest_at: Some(4),
         attempt: Some(attempt),
-        records: vec![record],
+        records,
     };
     let decoded = [chunk, Entry::Manifest(manifest)];
     assert_eq!(entries.map(|it| Entry::decode(&it)), decoded.map(Some));

@@ -139,7 +139,7 @@ async fn validated(
     read: impl Future<Output = Result<Page, FetchError>>,
 ) -> Result<Page, FetchError> {
     let page = read.await?;
-    if page.fragments().is_none() {
+    if page.fragments().is_none() && page.kept_records().is_empty() {
         page.parts()?;
     }
     Ok(page)

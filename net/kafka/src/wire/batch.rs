@@ -1,14 +1,17 @@
 //! Checks the batches that producers send, and encodes records for consumers.
 
+use std::iter::Peekable;
+
 use bytes::{BufMut, Bytes};
 use ringwood_core::client::Part;
+use ringwood_core::compaction::Records;
 use ringwood_core::limits::{APPEND_RECORD_COUNT_MAX, LARGE_RECORD_SIZE_MAX};
 use ringwood_core::log::block::batch::{
     APPEND_TIME, ATTRIBUTES_AT, Batch, BatchError, CODEC_MASK, CONTROL, HEADER_SIZE, MAGIC,
     MAGIC_AT, NO_TIMESTAMP, TRANSACTIONAL, seal,
 };
 use ringwood_core::log::transactions::Marker;
-use ringwood_net::client::{Message, StoredMessage};
+use ringwood_net::client::Message;
 
 use super::slices::Slices;
 use super::{Code, Error};
@@ -35,6 +38,30 @@ pub(crate) struct Format {
     pub(crate) is_uncompressed: bool,
     pub(crate) reads_zstd: bool,
     pub(crate) leader_epoch: i32,
+}
+
+/// A record to encode.
+struct Fields<'a, H> {
+    offset: u64,
+    timestamp: Option<i64>,
+    key: Option<&'a [u8]>,
+    value: Option<&'a [u8]>,
+    headers: H,
+}
+
+/// A record's names and values.
+trait Headers<'a>: Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone {}
+
+impl<'a, T: Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone> Headers<'a> for T {}
+
+fn fields_of(offset: u64, it: &Message) -> Fields<'_, impl Headers<'_>> {
+    Fields {
+        offset,
+        timestamp: it.timestamp,
+        key: it.key.as_deref(),
+        value: it.value.as_deref(),
+        headers: it.headers.iter().map(|it| (&it.0[..], it.1.as_deref())),
+    }
 }
 
 impl From<BatchError> for Error {
@@ -118,8 +145,8 @@ pub(crate) fn append(
         }
         Part::Messages(messages) => {
             let new = &messages[messages.partition_point(|it| it.offset < from)..];
-            let count = encode(new, limit, format.has_append_times, &mut out.copied);
-            new[..count].last().map_or(from, |it| it.offset + 1)
+            let new = new.iter().map(|it| fields_of(it.offset, &it.message));
+            encode(new, limit, format, &mut out.copied).unwrap_or(from)
         }
         Part::Batch { offset, batch, .. } => {
             let codec = batch.attributes() & CODEC_MASK;
@@ -146,6 +173,41 @@ pub(crate) fn append(
         }
     };
     set_epoch(&mut out.copied[start..], format.leader_epoch);
+    next
+}
+
+/// The same for records that compaction has kept. Each chunk becomes a batch.
+pub(crate) fn append_kept(
+    kept: &[Records],
+    from: u64,
+    mut limit: Limit,
+    format: Format,
+    out: &mut Slices,
+) -> u64 {
+    limit.size = limit.size.saturating_sub(out.shared_size());
+    let (out, mut next) = (&mut out.copied, from);
+    let (start, size) = (
+        out.len(),
+        kept.iter().map(|it| HEADER_SIZE + it.size()).sum::<usize>(),
+    );
+    out.reserve(size.min(limit.size.saturating_sub(start)));
+    for records in kept.iter().filter(|it| it.offsets().end > from) {
+        let new = records
+            .iter()
+            .skip_while(|it| it.offset < from)
+            .map(|it| Fields {
+                offset: it.offset,
+                timestamp: it.timestamp,
+                key: it.key,
+                value: it.value,
+                headers: it.headers,
+            });
+        (next, limit.needs_one) = (encode(new, limit, format, out).unwrap_or(next), false);
+        if next < records.offsets().end {
+            break;
+        }
+    }
+    set_epoch(&mut out[start..], format.leader_epoch);
     next
 }
 
@@ -207,34 +269,26 @@ fn encode_marker(
     1
 }
 
-/// Appends uncompressed batches of as many messages as keep `out` within the limit, and returns their
-/// count. In a batch with append times, all records have the batch's time.
-fn encode(
-    messages: &[StoredMessage],
+/// Appends uncompressed batches of as many records as keep `out` within the limit, and returns the offset after them.
+fn encode<'a>(
+    records: impl Iterator<Item = Fields<'a, impl Headers<'a>>>,
     mut limit: Limit,
-    has_append_times: bool,
+    format: Format,
     out: &mut Vec<u8>,
-) -> usize {
-    let (mut count, attributes) = (0, if has_append_times { APPEND_TIME } else { 0 });
-    let shares_batch = |a: &StoredMessage, b: &StoredMessage| {
-        !has_append_times || a.message.timestamp == b.message.timestamp
+) -> Option<u64> {
+    let attributes = if format.has_append_times {
+        APPEND_TIME
+    } else {
+        0
     };
-    for batch in messages.chunk_by(shares_batch) {
-        let added = encode_sparse(
-            batch[0].offset,
-            (batch.iter()).map(|it| (it.offset - batch[0].offset, &it.message)),
-            limit,
-            attributes,
-            out,
-        );
-        (count, limit.needs_one) = (count + added, false);
-        if added < batch.len() {
-            break;
-        }
+    let (mut records, mut end) = (records.peekable(), None);
+    while let Some(next) = encode_batch(&mut records, limit, attributes, out) {
+        (end, limit.needs_one) = (Some(next), false);
     }
-    count
+    end
 }
 
+/// Appends one batch, and returns its number of records.
 pub(super) fn encode_one<'a>(
     offset: u64,
     messages: impl Iterator<Item = &'a Message>,
@@ -242,35 +296,41 @@ pub(super) fn encode_one<'a>(
     attributes: u16,
     out: &mut Vec<u8>,
 ) -> usize {
-    encode_sparse(offset, (0..).zip(messages), limit, attributes, out)
+    let records = (offset..)
+        .zip(messages)
+        .map(|(offset, it)| fields_of(offset, it));
+    encode_batch(&mut records.peekable(), limit, attributes, out)
+        .map_or(0, |end| (end - offset) as usize)
 }
 
-/// Each message comes with its distance from `offset`. Compaction leaves gaps.
-fn encode_sparse<'a>(
-    offset: u64,
-    messages: impl Iterator<Item = (u64, &'a Message)>,
+/// Takes the records that fit in one batch, and returns the offset after them. Compaction leaves gaps between
+/// offsets. In a batch with append times, all records have the batch's time.
+fn encode_batch<'a>(
+    records: &mut Peekable<impl Iterator<Item = Fields<'a, impl Headers<'a>>>>,
     limit: Limit,
     attributes: u16,
     out: &mut Vec<u8>,
-) -> usize {
-    let (start, mut last_delta) = (out.len(), 0);
+) -> Option<u64> {
+    let first = records.peek()?;
+    let (offset, base_time) = (first.offset, first.timestamp.unwrap_or(NO_TIMESTAMP));
+    let (start, mut last_delta, mut count, mut max_time) = (out.len(), 0, 0, NO_TIMESTAMP);
     out.resize(start + HEADER_SIZE, 0);
-    let (mut count, mut base_time, mut max_time) = (0, None, NO_TIMESTAMP);
-    for (delta, message) in messages {
-        let time = message.timestamp.unwrap_or(NO_TIMESTAMP);
-        let time_delta = time.checked_sub(*base_time.get_or_insert(time));
-        let (Some(time_delta), Ok(delta)) = (time_delta, i32::try_from(delta)) else {
+    while let Some(it) = records.peek() {
+        let time = it.timestamp.unwrap_or(NO_TIMESTAMP);
+        let time_delta =
+            (time.checked_sub(base_time)).filter(|it| *it == 0 || attributes & APPEND_TIME == 0);
+        let (Some(time_delta), Ok(delta)) = (time_delta, i32::try_from(it.offset - offset)) else {
             break;
         };
-        let (key, value) = (message.key.as_deref(), message.value.as_deref());
-        let numbers = [time_delta, delta.into(), message.headers.len() as i64];
-        let headers = message.headers.iter();
+        let (header_count, headers_size) = it.headers.clone().fold((0, 0), |(count, size), it| {
+            (count + 1, size + field_size(Some(it.0)) + field_size(it.1))
+        });
+        let numbers = [time_delta, delta.into(), header_count];
         let size = 1
             + numbers.into_iter().map(varint_size).sum::<usize>()
-            + field_size(key)
-            + field_size(value)
-            + (headers.map(|it| field_size(Some(&it.0)) + field_size(it.1.as_deref())))
-                .sum::<usize>();
+            + field_size(it.key)
+            + field_size(it.value)
+            + headers_size;
         if out.len() + LENGTH_SIZE_MAX + size > limit.size && (count > 0 || !limit.needs_one) {
             break;
         }
@@ -279,29 +339,30 @@ fn encode_sparse<'a>(
         out.push(0);
         put_varint(out, time_delta);
         put_varint(out, delta.into());
-        put_field(out, key);
-        put_field(out, value);
-        put_varint(out, message.headers.len() as i64);
-        for (name, value) in &message.headers {
+        put_field(out, it.key);
+        put_field(out, it.value);
+        put_varint(out, header_count);
+        for (name, value) in it.headers.clone() {
             put_field(out, Some(name));
-            put_field(out, value.as_deref());
+            put_field(out, value);
         }
         (count, max_time, last_delta) = (count + 1, max_time.max(time), delta);
+        records.next();
     }
     if count == 0 {
         out.truncate(start);
-        return 0;
+        return None;
     }
     let mut header = &mut out[start + ATTRIBUTES_AT..];
     header.put_u16(attributes);
     header.put_i32(last_delta);
-    header.put_i64(base_time.unwrap_or(NO_TIMESTAMP));
+    header.put_i64(base_time);
     header.put_i64(max_time);
     // No producer id, epoch or sequence.
     header.put_bytes(0xff, 8 + 2 + 4);
     header.put_i32(count);
     seal(offset, &mut out[start..]);
-    count as usize
+    Some(offset + last_delta as u64 + 1)
 }
 
 fn zigzag(value: i64) -> u64 {
@@ -316,6 +377,7 @@ fn field_size(field: Option<&[u8]>) -> usize {
     field.map_or(1, |it| varint_size(it.len() as i64) + it.len())
 }
 
+#[inline]
 fn put_varint(out: &mut Vec<u8>, value: i64) {
     let mut rest = zigzag(value);
     while rest >= 0x80 {
@@ -325,6 +387,7 @@ fn put_varint(out: &mut Vec<u8>, value: i64) {
     out.push(rest as u8);
 }
 
+#[inline]
 fn put_field(out: &mut Vec<u8>, field: Option<&[u8]>) {
     put_varint(out, field.map_or(-1, |it| it.len() as i64));
     out.extend_from_slice(field.unwrap_or_default());

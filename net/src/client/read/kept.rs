@@ -103,7 +103,7 @@ impl Client {
             }
             loop {
                 if let Some(page) = kept.take() {
-                    if !page.parts()?.is_empty() {
+                    if !page.kept_records().is_empty() {
                         return Ok(page);
                     }
                     (request.from, cleaned) = (page.from, page.cleaned);

@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use ringwood_core::client::{
     BadBlocks, BlockMark, FetchRequest, FetchedBlocks, Fragments, Hidden, Isolation, Outline, Part,
 };
+use ringwood_core::compaction::Records;
 use ringwood_core::id::{GroupId, Offset};
 use ringwood_core::log::block::Block;
 use ringwood_core::log::transactions::{Marker, Stability};
@@ -96,6 +97,8 @@ pub struct Page {
     pub(super) cleaned: Option<Cleaned>,
     /// `None` for records of the kept log.
     reply: Option<FetchedBlocks>,
+    /// Those records.
+    kept: Vec<Records>,
     parts: OnceLock<Result<Vec<Part>, BadBlocks>>,
 }
 
@@ -247,17 +250,27 @@ impl Page {
             hidden: Hidden::default(),
             cleaned: None,
             reply: None,
+            kept: Vec::new(),
             parts: OnceLock::new(),
         }
     }
 
     /// Records that compaction has kept.
-    pub(super) fn kept(log: GroupId, from: u64, bounds: Bounds, kept: Vec<StoredMessage>) -> Self {
-        let part = (!kept.is_empty()).then_some(Part::Messages(kept));
+    pub(super) fn kept(log: GroupId, from: u64, bounds: Bounds, kept: Vec<Records>) -> Self {
         Self {
-            parts: Ok(Vec::from_iter(part)).into(),
+            kept,
             ..Self::empty(log, from, bounds)
         }
+    }
+
+    /// If it has records that compaction has kept, it has no others. They need no validation.
+    #[must_use]
+    pub fn kept_records(&self) -> &[Records] {
+        &self.kept
+    }
+
+    fn kept_messages(&self) -> impl Iterator<Item = StoredMessage> {
+        self.kept.iter().flat_map(Records::messages)
     }
 
     /// Whether the log has had a transaction. Only a request with an isolation level learns that.
@@ -308,9 +321,10 @@ impl Page {
 
     /// Native records, markers and stored Kafka batches, also aborted ones. Later calls cost nothing.
     pub fn parts(&self) -> Result<&[Part], FetchError> {
-        let parts = self
-            .parts
-            .get_or_init(|| self.validate(FetchedBlocks::parts));
+        let parts = self.parts.get_or_init(|| match self.kept.is_empty() {
+            true => self.validate(FetchedBlocks::parts),
+            false => Ok(vec![Part::Messages(self.kept_messages().collect())]),
+        });
         parts.as_deref().map_err(|it| FetchError::BadBlocks(*it))
     }
 
@@ -337,6 +351,7 @@ impl Page {
                 let messages = Part::decode_all(parts, self.from).into_iter();
                 messages.map(T::from_message).collect()
             }),
+            None if self.is_kept() => Ok(self.kept_messages().map(T::from_message).collect()),
             None => self.validate(T::from_reply),
         };
         let mut records = records.map_err(FetchError::BadBlocks)?;

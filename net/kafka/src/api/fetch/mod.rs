@@ -471,7 +471,14 @@ impl Response<'_> {
             size: it.size_max.min(before + room),
             needs_one: self.size == 0 && self.memory.available() > 0,
         };
-        let parts = read.parts().expect("the read has validated them");
+        let (kept, mut parts) = (read.kept_records(), &[][..]);
+        match kept.last().map(|it| it.offsets().end) {
+            Some(end) => {
+                it.next = batch::append_kept(kept, from, limit, it.format, &mut it.records);
+                is_cut = it.next < end;
+            }
+            None => parts = read.parts().expect("the read has validated them"),
+        }
         for part in parts.iter().filter(|part| part.end() > from) {
             // After kept records, the main log may start inside a batch. Its offsets would go back.
             if before > 0 && matches!(part, Part::Batch { offset, .. } if *offset < it.next) {
