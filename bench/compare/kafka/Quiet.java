@@ -8,8 +8,8 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.*;
 
 /**
- * {@code Quiet BROKERS TOPIC SECONDS}: 20 consumers each read all partitions, of which ten get 500 records a second in all.
- * Prints the number of records, and the median milliseconds from a send to a consumer.
+ * {@code Quiet BROKERS TOPIC WARM_UP_SECONDS SECONDS}: 20 consumers each read all partitions, of which ten get 500 records a
+ * second in all. Prints the number of records, and the median milliseconds from a send to a consumer after the warm-up.
  */
 final class Quiet {
     private static final int CONSUMERS = 20;
@@ -21,7 +21,8 @@ final class Quiet {
     public static void main(String[] args) throws Exception {
         String topic = args[1];
         var settings = Map.<String, Object>of("bootstrap.servers", args[0], "linger.ms", 0);
-        int count = Math.max(1, (int) (RATE * Double.parseDouble(args[2])));
+        int skipped = (int) (RATE * Double.parseDouble(args[2]));
+        int count = skipped + Math.max(1, (int) (RATE * Double.parseDouble(args[3])));
         var threads = Executors.newCachedThreadPool();
         try (var producer = new KafkaProducer<>(settings, new ByteArraySerializer(), new ByteArraySerializer())) {
             var ready = new CountDownLatch(CONSUMERS);
@@ -39,7 +40,7 @@ final class Quiet {
             }
             var delays = new ArrayList<Long>();
             for (var result : results) {
-                delays.addAll(result.get(2, TimeUnit.MINUTES));
+                delays.addAll(result.get(2, TimeUnit.MINUTES).subList(skipped, count));
             }
             Collections.sort(delays);
             System.out.printf(Locale.ROOT, "%d sends, %.2f ms%n", count, delays.get(delays.size() / 2) / 1e6);

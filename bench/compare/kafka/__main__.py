@@ -25,10 +25,10 @@ from loads import CLIENTS, KILLING, LOADS, Sample
 from runner import Runner
 
 ROOT = Path(__file__).resolve().parents[3]
-# The rate is level when a pass over all loads gains at most this much on the better of the two before,
-GAIN_MAX = 1.03
+# The rate is level when two passes over all loads differ by less than this factor,
+CHANGE_MAX = 1.1
 # and the JIT compilers take at most this share of the servers' CPU time.
-COMPILER_SHARE_MAX = 0.05
+COMPILER_SHARE_MAX = 0.1
 
 
 def positive(text: str) -> float:
@@ -54,8 +54,9 @@ def parse() -> argparse.Namespace:
     add("--loads", "the loads to run", [it for it in LOADS if it not in KILLING], nargs="+", choices=LOADS)
     add("--clients", "what makes the loads", list(CLIENTS), nargs="+", choices=CLIENTS)
     add("--warm-up", "no further warm-up pass starts after this time", 900, type=float, metavar="SECONDS")
-    add("--rounds", "how often each system runs each load", 5, type=int, choices=range(1, 100), metavar="N")
-    add("--seconds", "the length of one measurement", 5, type=positive)
+    add("--rounds", "how often each system runs each load", 3, type=int, choices=range(1, 100), metavar="N")
+    add("--seconds", "the least length of one measurement", 10, type=positive)
+    add("--no-flush", "leave out Kafka with flush.messages=1", False, action="store_true")
     add("--baseline", "start only Ringwood, and take Kafka's figures from this earlier --json", type=Path)
     add("--json", "write all samples and medians to this file", type=Path, metavar="FILE")
     add("--svg", "write a chart to this file", type=Path, metavar="FILE")
@@ -79,7 +80,7 @@ def warm_up(runner: Runner, system: str, cluster: Cluster, args: argparse.Namesp
             continue
         scores.append(geometric_mean(1 / it.value if it.is_latency else it.value for it in samples))
         share = (cluster.compiler_seconds() - compiler) / (cluster.cpu_seconds() - cpu)
-        is_level = len(scores) >= 3 and scores[-1] <= GAIN_MAX * max(scores[-3:-1]) and share <= COMPILER_SHARE_MAX
+        is_level = len(scores) >= 3 and max(scores[-2:]) < CHANGE_MAX * min(scores[-2:]) and share <= COMPILER_SHARE_MAX
         state = (
             f"{time.monotonic() - started:.0f} s, {'level' if is_level else 'NOT LEVEL'}; relative rates "
             f"{' '.join(f'{it / scores[0]:.2f}' for it in scores)}; JIT {share:.0%} of the servers' CPU time"
@@ -125,7 +126,8 @@ def compare(args: argparse.Namespace, stack: ExitStack) -> None:
     runner = Runner(home, args.generator or args.ringwood, Tools(stack, args.jars), args.clients, args.seconds)
     systems = {"ringwood": start_ringwood(stack, home, args.port, args.ringwood, args.shards, args.serve_flags.split())}
     if not args.baseline:
-        systems["kafka"] = systems["kafka-flush"] = start_kafka(stack, home, args.port + 6, args.jars)
+        kafka = start_kafka(stack, home, args.port + 6, args.jars)
+        systems |= dict.fromkeys(["kafka"] if args.no_flush else ["kafka", "kafka-flush"], kafka)
     coldest = "ringwood" if args.baseline else "kafka"
     notes.append(warm_up(runner, coldest, systems[coldest], args))
 

@@ -83,8 +83,9 @@ def svg(rows: list[Row], caption: str) -> str:
 
     legend = ["Ringwood (syncs every write)", "Kafka (syncs none)", SYSTEMS["kafka-flush"]]
     for index, (system, name) in enumerate(zip(SYSTEMS, legend, strict=True)):
-        bar(left + 210 * index, 14, 12, system)
-        label(left + 210 * index + 18, 24, name)
+        if any(system in row.medians for row in rows):
+            bar(left + 210 * index, 14, 12, system)
+            label(left + 210 * index + 18, 24, name)
     for index, client in enumerate(clients):
         label(left + column_width * index, 52, HEADINGS[client], "bold")
     for row in rows:

@@ -17,9 +17,13 @@ from generators import Topic, milliseconds, results
 from loads import LOADS, Sample, payload_line
 
 GROUP_COUNT = 4
-# For each second of a measurement: the records that a catch-up reads, and the keys of a compacted topic.
-BACKLOG_COUNT = 500_000
-KEY_COUNT = 500_000
+WARM_UP_SECONDS_MAX = 3
+# The records that a catch-up reads for each second of a measurement.
+BACKLOG_COUNT = 400_000
+# The keys of a compacted topic.
+KEY_COUNT = 1_000_000
+# The time that the quiet partitions' consumers run before they measure.
+QUIET_WARM_UP_S = 20
 # Records per second of the producer beside a catch-up.
 LIVE_RATE = 30_000
 COMPACTION_TIMEOUT_S = 180
@@ -31,8 +35,9 @@ STORED_GROUP_COUNT = 2400
 
 class Runner:
     def __init__(self, home: Path, generator: str, tools: Tools, clients: list[str], seconds: float) -> None:
-        self.home, self.generator, self.tools, self.clients, self.seconds = home, generator, tools, clients, seconds
-        self.topic_count = 0
+        self.home, self.generator, self.tools, self.clients = home, generator, tools, clients
+        self.seconds = self.measured_seconds = seconds
+        self.topic_count = self.group_count = 0
         self.failures: list[str] = []
         # The tools take a number of records, not a time, so each run is sized by the rate of the one before.
         self.rates: dict[tuple[str, str], dict[str, float]] = {}
@@ -44,6 +49,7 @@ class Runner:
         """Runs a load with every client. A failure is only noted, so that it does not waste the warm-up."""
         self.system, self.cluster, self.name, self.load = system, cluster, name, LOADS[name]
         self.is_warm_up = is_warm_up
+        self.seconds = min(self.measured_seconds, WARM_UP_SECONDS_MAX) if is_warm_up else self.measured_seconds
         if system == "kafka-flush" and self.load.is_long:
             return []
         kinds = {
@@ -100,18 +106,34 @@ class Runner:
     def tool_count(self, title: str, guess: float) -> int:
         return max(round(self.expected_rate("tools", title, guess) * self.seconds), 10)
 
+    def repeat(self, title: str, guess: float, work: Callable[[int], tuple[int, float]]) -> tuple[int, float]:
+        """Runs a tool until it has taken the time of a measurement. `work` is given a number of records."""
+        count, seconds, rate = 0, 0.0, self.expected_rate("tools", title, guess)
+        while seconds < self.seconds:
+            done, rate = work(max(round(rate * (1.15 * self.seconds - seconds)), 10))
+            count, seconds = count + done, seconds + done / rate
+        return count, count / seconds
+
     def produce(self, client: str, topic: Topic) -> tuple[int, float]:
         if client == "bench":
             report = topic.bench(f"--closed {self.load.flags}", self.seconds)
             return report["acked"], report["acked_per_s"]
-        output = self.tools.run(topic.producer(self.tool_count(self.load.title, 100_000)))
-        return results(generators.PRODUCED, output)[-1]
+        return self.repeat(
+            self.load.title, 50_000, lambda count: results(generators.PRODUCED, self.tools.run(topic.producer(count)))[-1]
+        )
 
-    def consume(self, client: str, topic: Topic, count: int) -> tuple[int, float]:
+    def consume(self, client: str, topic: Topic, title: str, stored: int) -> tuple[int, float]:
+        """Both clients read the topic again from its start if it is too short."""
         if client == "bench":
             readers = topic.bench_reads(self.seconds)["readers"]
             return readers["records"], readers["records_per_s"]
-        return results(generators.CONSUMED_AFTER_JOINING, self.tools.run(topic.consumer(count)))[-1]
+
+        def work(count: int) -> tuple[int, float]:
+            self.group_count += 1
+            output = self.tools.run(topic.consumer(min(count, stored), self.group_count))
+            return results(generators.CONSUMED_AFTER_JOINING, output)[-1]
+
+        return self.repeat(title, 500_000, work)
 
     def produce_then_consume(self) -> Iterator[Sample]:
         title, stored = self.load.second_title, 0
@@ -121,17 +143,19 @@ class Runner:
                 stored += self.count
             # Flushing changes nothing for a reader.
             for client in self.clients if title and self.system != "kafka-flush" else []:
-                count = min(self.tool_count(title, 500_000), stored)
-                yield self.measure(client, title, partial(self.consume, client, topic, count), writes=False)
+                yield self.measure(client, title, partial(self.consume, client, topic, title, stored), writes=False)
 
     def latency(self) -> Iterator[Sample]:
+        def round_trips(topic: Topic, count: int) -> tuple[int, float]:
+            tool = topic.tool("EndToEndLatency", f"--num-records {count} --producer-acks all --record-size 256")
+            return count, 1000 / results(generators.END_TO_END, self.tools.run(tool))[-1][1]
+
         def work(client: str, topic: Topic) -> tuple[int, float]:
             if client == "bench":
                 report = topic.bench(f"--closed {self.load.flags}", self.seconds)
                 return report["acked"], milliseconds(report["append_to_reader"][0], "p50")
-            count = self.tool_count(self.load.title, 100)
-            tool = topic.tool("EndToEndLatency", f"--num-records {count} --producer-acks all --record-size 256")
-            return count, results(generators.END_TO_END, self.tools.run(tool))[-1][1]
+            count, rate = self.repeat(self.load.title, 100, partial(round_trips, topic))
+            return count, 1000 / rate
 
         with self.topic() as topic:
             for client in self.clients:
@@ -159,10 +183,10 @@ class Runner:
         backlog, p99s = round(BACKLOG_COUNT * self.seconds), {}
 
         def work(client: str, topic: Topic) -> tuple[int, float]:
-            seconds = backlog / self.expected_rate(client, self.load.title, 1_500_000 if client == "bench" else 500_000)
+            seconds = backlog / self.expected_rate(client, self.load.title, 280_000)
             if client == "bench":
                 # The readers must not reach the end, where they would start again from a cache.
-                report = topic.bench_reads(0.7 * seconds, LIVE_RATE)
+                report = topic.bench_reads(min(self.seconds, 0.9 * seconds), LIVE_RATE)
                 p99s[client] = milliseconds(report["response"], "p99")
                 return report["readers"]["records"], report["readers"]["records_per_s"]
             output = self.tools.run(topic.producer(round(LIVE_RATE * seconds), LIVE_RATE), topic.consumer(backlog))
@@ -182,18 +206,17 @@ class Runner:
                 )
 
     def compacted(self) -> Iterator[Sample]:
-        key_count = round(KEY_COUNT * self.seconds)
-        keys = f"--key-distribution random --record-key-range {key_count}"
+        keys = f"--key-distribution random --record-key-range {KEY_COUNT}"
         with self.topic("cleanup.policy=compact", "min.cleanable.dirty.ratio=0.01", "segment.ms=1000") as topic:
-            self.tools.run(topic.producer(2 * key_count, flags=keys))
+            self.tools.run(topic.producer(2 * KEY_COUNT, flags=keys))
             # Kafka cleans only closed segments, and only a later record closes one.
             time.sleep(1.1)
             self.tools.run(topic.producer(100, flags=keys))
             # Twice as many random updates as keys reach 86.5 % of the keys.
-            count, deadline = key_count, time.monotonic() + COMPACTION_TIMEOUT_S
-            while count > 0.87 * key_count:
+            count, deadline = KEY_COUNT, time.monotonic() + COMPACTION_TIMEOUT_S
+            while count > 0.87 * KEY_COUNT:
                 if time.monotonic() > deadline:
-                    raise Failure(f"compaction has left {count} records of {key_count} keys")
+                    raise Failure(f"compaction has left {count} records of {KEY_COUNT} keys")
                 self.cluster.settle(30)
                 count = int(self.tools.run(topic.tool("Count")).split()[-1])
             # `bench` appends records without a key, which a topic refuses while it is being compacted.
@@ -201,7 +224,8 @@ class Runner:
             self.cluster.settle(30)
             count = int(self.tools.run(topic.tool("Count")).split()[-1])
             for client in self.clients:
-                yield self.measure(client, self.load.title, partial(self.consume, client, topic, count), writes=False)
+                read = partial(self.consume, client, topic, self.load.title, count)
+                yield self.measure(client, self.load.title, read, writes=False)
 
     def huge(self) -> Iterator[Sample]:
         """Small appends to another topic run alone, and then beside one producer of huge records."""
@@ -278,11 +302,12 @@ class Runner:
                 yield Sample(self.system, "tools", title, float(value), True, None, None, None)
 
     def quiet(self) -> Iterator[Sample]:
-        """Its consumers get a JVM of their own. The servers' CPU time includes their start, so it runs for longer."""
+        """Its consumers get a JVM of their own. The servers' CPU time includes their start and warm-up."""
 
         def work(topic: Topic) -> tuple[int, float]:
-            java = ["java", "-cp", f"{self.tools.jars}/*", str(Path(__file__).with_name("Quiet.java"))]
-            output = run([*java, self.cluster.bootstrap, topic.name, str(5 * self.seconds)])
+            source = str(Path(__file__).with_name("Quiet.java"))
+            java = ["java", "-XX:+UseParallelGC", "-cp", f"{self.tools.jars}/*", source]
+            output = run([*java, self.cluster.bootstrap, topic.name, str(QUIET_WARM_UP_S), str(self.seconds)])
             return results(generators.COORDINATED, output)[-1]
 
         with self.topic() as topic:
