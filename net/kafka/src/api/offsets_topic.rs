@@ -252,7 +252,7 @@ async fn read_visible(
     })
 }
 
-/// A request for further topics waits only for those.
+/// A request for further topics waits only for those, and only until the view is to be read again.
 pub(crate) async fn fetch_with_view(
     fetcher: &mut Fetcher<'_>,
     user: &User,
@@ -293,9 +293,10 @@ pub(crate) async fn fetch_with_view(
         all_records.push(records);
     }
     let size: usize = all_records.iter().map(Slices::memory_size).sum();
-    if size > 0 || is_alone {
-        request.wait = Duration::ZERO;
-    }
+    request.wait = match size > 0 || is_alone {
+        true => Duration::ZERO,
+        false => request.wait.min(RETRY_PAUSE),
+    };
     request.size_max = request.size_max.saturating_sub(size);
     (fetcher.counters.viewed).fetch_add(size as u64, Ordering::Relaxed);
     let mut fetched = fetcher.fetch(user, request, alarm, memory).await;

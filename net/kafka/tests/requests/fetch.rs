@@ -282,3 +282,36 @@ fn the_view_of_groups_skips_hidden_records_with_a_marker() {
         last.is_some_and(|it| it.control)
     });
 }
+
+#[test]
+fn a_quiet_topic_does_not_delay_the_view_of_groups() {
+    let broker = Broker::shared();
+    let (mut tool, mut monitor) = (
+        Member::new(broker.connect(), "mixed", None),
+        broker.connect(),
+    );
+    monitor.create("unwritten", 1, 1, &[]);
+    eventually("an offset is stored", || tool.commit(9, "u", 1).is_ok());
+    let (mut next, began) = (0, Instant::now());
+    let mut await_commit = |offset| loop {
+        let mut request = fetch("unwritten", &[0], 1 << 20);
+        request
+            .topics
+            .extend(fetch("__consumer_offsets", &[next], 1 << 20).topics);
+        let (found, end) = commits(&monitor.call(12, &request).responses[1].partitions[0], next);
+        assert!(
+            began.elapsed().as_secs() < 25,
+            "it waited for the quiet topic"
+        );
+        next = end;
+        if found.iter().any(|it| it.0 == "mixed" && it.1 == offset) {
+            return;
+        }
+    };
+    await_commit(1);
+    std::thread::scope(|scope| {
+        scope.spawn(|| await_commit(2));
+        std::thread::sleep(std::time::Duration::from_millis(300));
+        tool.commit(9, "u", 2).unwrap();
+    });
+}

@@ -4,8 +4,8 @@ mod archive;
 mod backups;
 
 use std::path::PathBuf;
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -13,11 +13,8 @@ use fastrand::Rng;
 use kafka_protocol::messages::MetadataRequest;
 use ringwood_testing::file_system::Frozen;
 use ringwood_testing::kafka::Raw;
-use ringwood_testing::{
-    HANG_TIMEOUT, command, current, eventually, feed, json, stderr, tempdir, unused_address,
-};
+use ringwood_testing::{HANG_TIMEOUT, current, eventually, feed, stderr, tempdir};
 use rustix::process::Signal;
-use serde_json::Value;
 use tempfile::TempDir;
 
 use self::backups::Backup;
@@ -26,10 +23,9 @@ use super::cluster::{Cluster, binary};
 use super::data::{LARGE_SIZE_MAX, Record, pick};
 use super::kafka::partition_of;
 use super::native::Session;
-use super::reference::{Log, Reference};
+use super::reference::Log;
 use super::settings::Settings;
-use super::{DURATION, Era, LOGS, TOPICS, World, audit, lock};
-use crate::backup::stores::Location;
+use super::{DURATION, LOGS, TOPICS, World, audit, lock};
 use crate::kafka::placement::{describe, reassign, reassignments};
 use crate::tiering::Outage;
 
