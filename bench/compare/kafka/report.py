@@ -90,7 +90,7 @@ def svg(rows: list[Row], caption: str) -> str:
         label(left + column_width * index, 52, HEADINGS[client], "bold")
     for row in rows:
         x, y = left + column_width * clients.index(row.client), 64 + group_height * titles.index(row.title)
-        if row.client == clients[0]:
+        if row is next(it for it in rows if it.title == row.title):
             label(14, y + 17, row.title)
             label(14, y + 32, "ms, lower is better" if row.is_latency else "records/s")
         for index, (system, value) in enumerate(row.medians.items()):
