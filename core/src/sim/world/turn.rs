@@ -157,6 +157,7 @@ impl World<'_> {
             now,
             trace,
             swarm,
+            burst_swarm,
             rng,
             in_burst,
             ..
@@ -182,7 +183,8 @@ impl World<'_> {
         );
         let restores = marks.restores;
         oracle.check(node, &process.shard, marks);
-        if swarm.retained_age_s > 0 {
+        // Between bursts, `swarm` has no retention, but the nodes keep theirs.
+        if burst_swarm.retained_age_s > 0 {
             oracle.check_ages(*now);
         }
         if marks.restores > restores && *in_burst {
