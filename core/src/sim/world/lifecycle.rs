@@ -126,7 +126,7 @@ impl World<'_> {
         );
         self.oracle.on_opened(node, &shard, &mut self.marks);
         let router = Router::new(self.shard, self.placement.clone());
-        let mut process = Process::new(self.now, shard, router, clock, &self.swarm);
+        let mut process = Process::new(self.now, shard, router, clock, &self.burst_swarm);
         process.crash_countdown = self.nodes[node].next_crash_countdown.take();
         self.nodes[node].process = Some(process);
         self.update_links(node);
