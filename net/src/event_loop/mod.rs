@@ -667,7 +667,7 @@ impl EventLoop {
 
     /// Waits for the writes in flight, so that a clean stop leaves no torn tail to recover.
     fn drain_writes(&mut self, completions: &mut Vec<Completion>) -> Result<(), NodeFailure> {
-        let deadline = clock::now().after(Nanos::from_millis(2_000));
+        let deadline = clock::now().after(Nanos::from_millis(8_000));
         loop {
             for completion in completions.drain(..) {
                 if completion.token == Token::WAKER {
@@ -679,8 +679,10 @@ impl EventLoop {
                 }
             }
             let rest = deadline.since(clock::now());
-            if self.writes_in_flight == 0 || rest == Nanos(0) {
+            if self.writes_in_flight == 0 {
                 return Ok(());
+            } else if rest == Nanos(0) {
+                return Err(NodeFailure::Stuck);
             }
             self.ring
                 .submit_and_wait(Some(Duration::from_nanos(rest.0)), completions)?;

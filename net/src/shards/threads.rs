@@ -17,8 +17,7 @@ use crate::failure::{NodeFailure, StartError};
 use crate::ring::Socket;
 use crate::threading::lock;
 
-/// How long a stop may take: 1 s for pending replies, 2 s for the last writes, 5 s for the kernel
-/// to cancel operations, and a margin. A stalled disk does not delay it further.
+/// How long a stop may take. A stalled disk does not delay it further.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The running threads. Dropping them stops them and waits.
@@ -102,10 +101,16 @@ impl Threads {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
-        for handle in handles {
-            handle
-                .join()
-                .expect("a panic on a shard aborts the process");
+        // The kernel holds an exiting thread until the operations of its ring have completed.
+        let (joined, has_joined) = bounded(1);
+        let join = move || {
+            handles.into_iter().for_each(|it| drop(it.join()));
+            let _ = joined.send(());
+        };
+        if std::thread::Builder::new().spawn(join).is_ok()
+            && has_joined.recv_deadline(deadline).is_err()
+        {
+            return result.and(Err(NodeFailure::Stuck));
         }
         result
     }

@@ -1,14 +1,16 @@
 //! The exit code and message of a node whose disk fails or hangs.
 
+use std::fs::File;
 use std::io::read_to_string;
 use std::process::Stdio;
 
 use ringwood_testing::file_system::file_systems;
 use ringwood_testing::{
-    Nodes, Served, command, current, eventually, feed, skip, skip_journal_fill, start, succeed,
-    tempdir,
+    Nodes, Served, command, current, eventually, feed, pid_of, skip, skip_journal_fill, start,
+    succeed, tempdir,
 };
 use rustix::fs::{Mode, OFlags, open};
+use rustix::process::{Signal, kill_process};
 
 #[test]
 fn a_disk_failure_stops_the_node_with_code_1_and_names_the_file() {
@@ -45,6 +47,38 @@ fn a_disk_failure_stops_the_node_with_code_1_and_names_the_file() {
         "{errors}"
     );
     assert!(last.contains("the node stops"), "{errors}");
+}
+
+#[test]
+fn a_stop_with_a_hung_disk_says_so_and_exits_with_1() {
+    let dir = tempdir();
+    let Some(file_systems) = file_systems(dir.path(), 1) else {
+        return;
+    };
+    let nodes = Nodes::init(current(), &dir.path().join("node-1"), 1, "--logs a");
+    skip_journal_fill(&nodes.dirs[0]);
+    let log = dir.path().join("log");
+    let mut serve = command(current(), "serve");
+    let mut node = start(
+        serve
+            .arg(&nodes.dirs[0])
+            .stderr(File::create(&log).unwrap()),
+    );
+    nodes.run(current(), "append a --timeout 60s", "before\n");
+
+    let frozen = file_systems[0].freeze();
+    feed(
+        &mut nodes.client(current(), "append a --timeout 1s"),
+        b"x\n",
+    );
+    kill_process(pid_of(&node.0), Signal::TERM).unwrap();
+    eventually("the node gives up", || {
+        let errors = std::fs::read_to_string(&log).unwrap();
+        errors.contains("shutdown timed out")
+    });
+    // The kernel keeps the process until then.
+    drop(frozen);
+    assert_eq!(node.await_exit(), Some(1));
 }
 
 /// A FIFO in place of `node.toml` blocks the start, as a stalled disk would.
