@@ -8,11 +8,8 @@ use super::inventory::{Inventory, Sizes};
 use super::manifest::{self, FORMAT, Manifest, show_time};
 use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::time;
+use crate::cli::time::{self, SKEW_MAX_MS};
 use crate::remote::connect;
-
-/// Clocks that differ by more are reported.
-const SKEW_MAX_MS: u64 = 60_000;
 
 /// Where a run starts.
 pub(super) struct Previous {

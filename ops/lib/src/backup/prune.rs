@@ -18,10 +18,32 @@ use crate::cli::exit::{Exit, Failure};
 /// A run saves its progress every hour. It has ended if a backup completes this long after its last manifest.
 const ABANDONED_MS: u64 = 86_400_000;
 
+/// Ages count up to at most this long after the latest backup, because this host's clock may be ahead.
+const CLOCK_TRUST_MS: u64 = 86_400_000;
+
 /// A backup stays if either limit keeps it. The latest always stays.
 pub struct Keep {
     pub count: usize,
     pub age: Option<Duration>,
+}
+
+impl Keep {
+    fn is_young(&self, time: u64, now: u64) -> bool {
+        (self.age).is_some_and(|age| Duration::from_millis(now.saturating_sub(time)) <= age)
+    }
+
+    /// The time up to which ages count, with a warning if `now` would have deleted more of these backups.
+    fn date(&self, ids: &[&String], now: u64) -> (u64, Option<String>) {
+        let mut times = ids.iter().rev().filter_map(|id| time_of(id)).peekable();
+        let date = (times.peek()).map_or(now, |latest| now.min(latest + CLOCK_TRUST_MS));
+        let mut others = times.skip(self.count.max(1));
+        let spares = others.any(|it| self.is_young(it, date) && !self.is_young(it, now));
+        let warning = spares.then(|| format!(
+            "ages count up to {}, a day after the latest backup; check that backups still run and that this host's clock is right",
+            manifest::show_time(date)
+        ));
+        (date, warning)
+    }
 }
 
 #[derive(Default)]
@@ -54,7 +76,9 @@ pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, F
             Failure::new(Exit::Refused, format!("{store} has no complete backup")).fix(fix),
         );
     };
-    let kept = choose(store, &inventory.names, keep, latest.min(now())).await?;
+    let (date, warning) = keep.date(&ids, now());
+    it.warnings.extend(warning);
+    let kept = choose(store, &inventory.names, keep, latest.min(date), date).await?;
     let (mut has_whole_backup, mut left_out) = (false, None);
     for name in kept.iter().rev() {
         let manifest = inventory.load(name).await.map_err(explain)?;
@@ -68,7 +92,8 @@ pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, F
         needs.add(&manifest);
     }
     if !has_whole_backup {
-        let cause = format!("no intact backup would remain; {}", it.warnings[0]);
+        let damage = it.warnings.last().expect("the latest is damaged");
+        let cause = format!("no intact backup would remain; {damage}");
         return Err(Failure::new(Exit::Unhealthy, cause)
             .fix("run 'ringwood backup create' first; nothing was deleted"));
     }
@@ -134,16 +159,16 @@ async fn choose(
     names: &[String],
     keep: &Keep,
     latest: u64,
+    now: u64,
 ) -> Result<BTreeSet<String>, Failure> {
-    let (mut kept, mut count, now) = (BTreeSet::new(), 0, now());
+    let (mut kept, mut count) = (BTreeSet::new(), 0);
     let (ids, mut is_running) = (manifest::ids(names), BTreeMap::new());
     for name in names.iter().rev() {
         let (time, is_complete) = (
             time_of(name).expect("a manifest's name"),
             ids.binary_search(&name).is_ok(),
         );
-        let is_young =
-            (keep.age).is_some_and(|age| Duration::from_millis(now.saturating_sub(time)) <= age);
+        let is_young = keep.is_young(time, now);
         let is_recent = time + ABANDONED_MS > latest;
         count += usize::from(is_complete);
         let mut stays =
@@ -205,5 +230,21 @@ impl Needs {
                 }
                 _ => true,
             }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_is_ahead_ages_backups_by_a_day_at_most() {
+        let day = 86_400_000;
+        let ids = [100, 120, 125].map(|it| manifest::id_at(it * day));
+        let age = Some(Duration::from_millis(10 * day));
+        let date = |now| Keep { count: 1, age }.date(&ids.each_ref(), now * day);
+        assert_eq!(date(125), (125 * day, None));
+        assert_eq!(date(128), (126 * day, None));
+        assert!(matches!(date(185), (date, Some(_)) if date == 126 * day));
     }
 }

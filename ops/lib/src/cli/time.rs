@@ -7,6 +7,9 @@ use super::units::{minute_or_month, multiply, read_duration, warn_once};
 /// The first millisecond of the year 10000, which RFC 3339 cannot write.
 const END: i64 = 253_402_300_800_000;
 
+/// Clocks that differ by more than this disagree.
+pub const SKEW_MAX_MS: u64 = 60_000;
+
 pub fn now() -> i64 {
     millis(SystemTime::now())
 }
@@ -24,6 +27,29 @@ pub fn parse_time(text: &str) -> Result<i64, String> {
         warn_once(doubt);
     }
     Ok(time)
+}
+
+/// A time before which records are deleted.
+#[derive(Clone, Copy, Debug)]
+pub struct Cutoff {
+    time: i64,
+    /// This host's time, if the text was an age.
+    now: Option<i64>,
+}
+
+impl Cutoff {
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let (time, now) = (parse_time(text)?, now());
+        let is_age = read(text, now)?.0 != read(text, now + 1)?.0;
+        let now = is_age.then_some(now);
+        Ok(Self { time, now })
+    }
+
+    /// If this host's clock is ahead of the cluster's, which is in seconds, an age counts from the cluster's.
+    pub fn time(self, cluster: Option<u64>) -> i64 {
+        let lead = (self.now.zip(cluster)).map(|(host, it)| host - it.cast_signed() * 1000);
+        self.time - lead.filter(|it| *it > SKEW_MAX_MS as i64).unwrap_or(0)
+    }
 }
 
 /// Returns the time and, if the text is ambiguous, how it was read and how to write it.
@@ -170,6 +196,19 @@ mod tests {
     use super::*;
 
     const NOW: i64 = 1_738_324_800_000;
+
+    #[test]
+    fn a_host_whose_clock_is_ahead_counts_an_age_from_the_clusters_time() {
+        let (host, day) = (now(), 86_400_000);
+        let cutoff = |text, lead: i64| {
+            let cluster = (host - lead).unsigned_abs() / 1000;
+            Cutoff::parse(text).unwrap().time(Some(cluster))
+        };
+        let days_ago = |time: i64| (host - time + day / 2) / day;
+        let ages = [0, 60 * day, -60 * day].map(|lead| days_ago(cutoff("7d", lead)));
+        assert_eq!(ages, [7, 67, 7]);
+        assert_eq!(cutoff("2025-01-31T12:00:00Z", 60 * day), NOW);
+    }
 
     #[test]
     fn all_exact_forms_name_the_same_time() {

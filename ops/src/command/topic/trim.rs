@@ -6,7 +6,7 @@ use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
 use ringwood_ops::cli::output::Wide;
 use ringwood_ops::cli::signals;
-use ringwood_ops::cli::time::parse_time;
+use ringwood_ops::cli::time::Cutoff;
 use ringwood_ops::cli::units::parse_count;
 use ringwood_ops::remote::connect::{self, catalog_failure};
 use ringwood_ops::remote::topic::{PARALLEL_COUNT, Partitions, parse_topic};
@@ -41,8 +41,8 @@ pub(crate) struct Args {
     #[arg(long, group = "point", value_name = "OFFSET", value_parser = parse_count::<u64>)]
     before: Option<u64>,
     /// Keep the records from the first whose timestamp is this or later: a date, a time, or an age such as 7d
-    #[arg(long, group = "point", value_name = "TIME", value_parser = parse_time)]
-    before_time: Option<i64>,
+    #[arg(long, group = "point", value_name = "TIME", value_parser = Cutoff::parse)]
+    before_time: Option<Cutoff>,
     /// Delete all records that the topic has now
     #[arg(long, group = "point")]
     all: bool,
@@ -65,8 +65,8 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         // The end comes first, so that a record that arrives during the search stays.
         let extent = Extent::of(&client, logs[index]).await.map_err(fault)?;
         let before = match args.before_time {
-            Some(time) => client
-                .offset_at_time(log, time)
+            Some(cutoff) => client
+                .offset_at_time(log, cutoff.time(overview.time))
                 .await
                 .map_err(fault)?
                 .map(|it| it.min(extent.end)),
