@@ -9,7 +9,7 @@ use bytes::Bytes;
 use ringwood_core::catalog::access::{Need, Principal, Resource, Right, UserReply};
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Operation, OperationState, Overview, Refusal};
-use ringwood_core::frame::v2::{CALL_REPLY_SIZE_MAX, Call, CallReply, Message};
+use ringwood_core::frame::v2::{CALL_REPLY_SIZE_MAX, Call, CallReply, Message, VERSION_5};
 use ringwood_core::lease::{LeaseInfo, Until};
 use ringwood_core::topology::{CATALOG, Level};
 use serde::Serialize;
@@ -252,6 +252,15 @@ impl Control {
                 offset,
                 until,
             } => encode(&self.watch_lease(&name, offset, until).await?),
+            // An older client drops the fields that it does not know, and would back up wider rights.
+            Request::Local(Local::Snapshot)
+                if caller.greeting.version < VERSION_5 && policy.needs_level_4() =>
+            {
+                let reason = "this client is too old to copy the cluster's revoked certificates \
+                    and its topic, exact or describe grants";
+                let fix = "install 0.1.4 or later on this host";
+                return Err(Refusal::new(Check::Invalid, reason, fix).into());
+            }
             Request::Local(request) => self.dispatch_local(request, data).await?,
         };
         if !is_write {

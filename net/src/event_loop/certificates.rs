@@ -1,9 +1,10 @@
-//! Ends the connections of revoked and expired certificates, together with their waiting requests.
+//! Ends the connections of certificates that are revoked, have expired or have lost their CA, together with
+//! their waiting requests.
 //!
 //! They end without a refusal. The other end may have a new certificate by now, and its next handshake tells.
 
 use bytes::{Bytes, BytesMut};
-use ringwood_core::catalog::access::DENIED_PREFIX;
+use ringwood_core::catalog::access::{Certificate, DENIED_PREFIX};
 use ringwood_core::frame::greeting::Refused;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::v2::DENIED;
@@ -47,8 +48,19 @@ impl EventLoop {
 
     pub(super) fn end_expired(&mut self, now: Nanos) {
         let date = clock::agreed_date();
-        for id in self.connections.certified(|it| it.has_lapsed(date)) {
+        let has_ended = |it: Certificate| it.has_lapsed(date) || self.security.has_lost_ca(&it);
+        for id in self.connections.certified(has_ended) {
             self.end_connection(now, id);
+        }
+        // A link does not know its peer's CA, so every link makes a new handshake.
+        let count = self.security.ca_removal_count();
+        if std::mem::replace(&mut self.connections.ca_removal_count, count) != count {
+            for id in self.peers.ids() {
+                let link = self.peers.link(id);
+                if link.socket().and(link.tls.as_ref()).is_some() {
+                    self.drop_link(now, id, None);
+                }
+            }
         }
     }
 }

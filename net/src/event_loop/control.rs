@@ -94,6 +94,14 @@ pub struct ShardObservation {
 /// Each node's recent elections, for the nodes that answered.
 pub type Elections = BTreeMap<NodeId, Vec<Election>>;
 
+/// The hello of a caller's connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Greeting {
+    pub(crate) at: Nanos,
+    /// The newest wire version that it offered.
+    pub(crate) version: u8,
+}
+
 /// Where the replies to one call go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Caller {
@@ -101,7 +109,7 @@ pub(crate) struct Caller {
     pub(crate) address: Option<IpAddr>,
     pub(crate) certificate: Option<CertificateId>,
     connection: ConnectionId,
-    greeted_at: Nanos,
+    pub(crate) greeting: Greeting,
     size: usize,
 }
 
@@ -111,7 +119,7 @@ impl Caller {
         Origin {
             id,
             connection: (self.shard.0, self.connection.0),
-            greeted_at: self.greeted_at,
+            greeted_at: self.greeting.at,
         }
     }
 }
@@ -141,7 +149,7 @@ impl ControlLink {
     pub(crate) fn forward(
         &mut self,
         connection: ConnectionId,
-        greeted_at: Nanos,
+        greeting: Greeting,
         address: Option<IpAddr>,
         certificate: Option<CertificateId>,
         principal: Principal,
@@ -164,7 +172,7 @@ impl ControlLink {
                     certificate,
                     connection,
                     address,
-                    greeted_at,
+                    greeting,
                     size,
                 },
                 principal,
@@ -305,7 +313,7 @@ mod tests {
                 .take_while(|&request| {
                     link.forward(
                         ConnectionId(id),
-                        Nanos(0),
+                        Greeting::default(),
                         None,
                         None,
                         Principal::Anonymous,
@@ -327,7 +335,7 @@ mod tests {
         };
         let node = Principal::Node("n1".into());
         assert_eq!(
-            link.forward(ConnectionId(4), Nanos(0), None, None, node, call),
+            link.forward(ConnectionId(4), Greeting::default(), None, None, node, call),
             Ok(())
         );
         while let Ok(ShardEvent::Call(caller, ..)) = events.try_recv() {

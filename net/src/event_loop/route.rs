@@ -13,6 +13,7 @@ use ringwood_core::router::Router;
 use ringwood_core::router::guard::{Credential, Guard, Verdict};
 use ringwood_core::shard::{Effect, Effects, Input, Shard};
 
+use super::control::Greeting;
 use super::{ControlLink, certificates};
 use crate::gossip::board::Board;
 use crate::security::audit::{Actor, Kind};
@@ -122,7 +123,7 @@ impl Routes<'_> {
                         return Ok(Some(Greeted::Elsewhere(owner)));
                     }
                     if is_greeting && let Ok(Message::Hello(hello)) = frame.message() {
-                        connection.reads_v2 = hello.version_max >= v2::VERSION;
+                        connection.version = hello.version_max;
                         connection.greeted_at = now;
                     }
                     if frame.kind() == frame::Kind::TrimRequest
@@ -155,7 +156,10 @@ impl Routes<'_> {
                     };
                     if let Err(detail) = control.forward(
                         id,
-                        connection.greeted_at,
+                        Greeting {
+                            at: connection.greeted_at,
+                            version: connection.version,
+                        },
                         connection.address,
                         connection.certificate.map(|it| it.id),
                         principal.clone(),
@@ -198,7 +202,7 @@ impl Routes<'_> {
                 }
             }
         }
-        if connection.reads_v2 && matches!(greeted, Some(Greeted::Client)) {
+        if connection.version >= v2::VERSION && matches!(greeted, Some(Greeted::Client)) {
             effects
                 .list
                 .extend(board.addresses_frame().map(|frame| reply(id, frame)));

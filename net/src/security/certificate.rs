@@ -53,15 +53,24 @@ fn is_derived(name: &str) -> bool {
 /// Whom a certificate names, and how it is identified. It is not verified.
 pub fn holder(der: &[u8]) -> Result<(Principal, Certificate), String> {
     let (principal, parsed) = (principal(der)?, parse(der)?);
-    let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a TLS 1.3 suite");
-    let hash = suite.common.hash_provider.hash(parsed.public_key().raw);
-    let half = hash.as_ref().first_chunk().expect("it has 32 bytes");
     let certificate = Certificate {
-        id: CertificateId(u128::from_be_bytes(*half)),
+        id: CertificateId(key_hash(&parsed)),
         expires_at: parsed.validity().not_after.timestamp(),
         is_node: matches!(principal, Principal::Node(_)),
+        authority: 0,
     };
     Ok((principal, certificate))
+}
+
+/// Identifies a CA by its key, which a renewal keeps.
+pub(super) fn authority(der: &[u8]) -> Result<u128, String> {
+    Ok(key_hash(&parse(der)?))
+}
+
+fn key_hash(certificate: &X509Certificate<'_>) -> u128 {
+    let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a TLS 1.3 suite");
+    let hash = (suite.common.hash_provider).hash(certificate.public_key().raw);
+    u128::from_be_bytes(*hash.as_ref().first_chunk().expect("it has 32 bytes"))
 }
 
 /// The subject as Java writes it (RFC 2253), which is the name of a certificate's user in Kafka.

@@ -146,11 +146,13 @@ impl Security {
     }
 
     /// Whom a client's certificates name. A handshake under [`server_config`](Self::server_config) must
-    /// have verified them. A revoked certificate names nobody, so call this again for each request.
+    /// have verified them. A certificate names nobody once it is revoked or its CA is removed, so call this
+    /// again for each request.
     #[must_use]
     pub fn principal(&self, chain: &[CertificateDer<'_>]) -> Option<Principal> {
         let (principal, certificate) = self.holder(chain)?;
-        (!self.policy().is_revoked(certificate.id)).then_some(principal)
+        let is_void = self.policy().is_revoked(certificate.id) || self.has_lost_ca(&certificate);
+        (!is_void).then_some(principal)
     }
 
     /// Whether the principal has a right on the log, group or lease of this name.

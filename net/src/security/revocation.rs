@@ -1,14 +1,16 @@
-//! Tells a node's ports which certificates are revoked, and its operator which are in use.
+//! Tells a node's ports which certificates are revoked or have lost their CA, and its operator which are in use.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use ringwood_core::catalog::access::{Certificate, CertificateId, USER_COUNT_MAX};
 use ringwood_core::shard::observe::INFO_LABEL;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::{Principal, Security, certificate, explain};
+use super::{Principal, Security, Tls, certificate, explain};
+use crate::clock;
 use crate::threading::lock;
 
 /// Beyond this many, certificates are logged again.
@@ -26,7 +28,12 @@ impl Security {
     #[doc(hidden)]
     #[must_use]
     pub fn holder(&self, chain: &[CertificateDer<'_>]) -> Option<(Principal, Certificate)> {
-        let (principal, certificate) = certificate::holder(chain.first()?).ok()?;
+        let (principal, mut certificate) = certificate::holder(chain.first()?).ok()?;
+        // The handshake may have begun before a CA was removed. Expiry has a rule of its own.
+        let time = (clock::agreed_date().0).min(certificate.expires_at.cast_unsigned());
+        let time = UnixTime::since_unix_epoch(Duration::from_secs(time));
+        let authority = (self.0.tls.as_ref()).and_then(|tls| tls.authority(chain, time));
+        certificate.authority = authority.unwrap_or(0);
         let (id, mut seen) = (certificate.id, lock(&self.0.certificates.seen));
         if seen.len() == SEEN_COUNT_MAX {
             seen.clear();
@@ -39,6 +46,19 @@ impl Security {
             self.0.notices.report(text);
         }
         Some((principal, certificate))
+    }
+
+    /// Whether the CA of a certificate from [`Self::holder`] has been removed from the CA file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_lost_ca(&self, certificate: &Certificate) -> bool {
+        let tls = self.0.tls.as_ref();
+        tls.is_some_and(|it| it.removal_count() > 0 && !it.trusts(certificate.authority))
+    }
+
+    /// Changes after a CA has been removed from the CA file.
+    pub(crate) fn ca_removal_count(&self) -> u64 {
+        self.0.tls.as_ref().map_or(0, Tls::removal_count)
     }
 
     /// Changes after the revoked certificates of [`Self::policy`] have changed.

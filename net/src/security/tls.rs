@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,8 @@ use ringwood_core::catalog::Expiries;
 use ringwood_core::catalog::access::Principal;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, ClientConfig, ClientConnection, Error, RootCertStore, ServerConfig};
@@ -46,12 +48,16 @@ struct Shared {
     loaded: Mutex<Arc<Loaded>>,
     read_at: Mutex<Instant>,
     revoked: Arc<Mutex<Revoked>>,
+    /// Counts the reloads that have removed a CA.
+    removal_count: AtomicU64,
 }
 
 struct Loaded {
     contents: [Vec<u8>; 3],
     principal: Principal,
     expiries: Expiries,
+    /// The hash of each CA, and a verifier that trusts only that CA.
+    authorities: Vec<(u128, Arc<dyn ClientCertVerifier>)>,
     /// Whether these CAs accepted the certificate from a caller when it was loaded.
     as_caller: Result<(), TlsError>,
     /// For the node's own port, where a client needs a certificate.
@@ -85,6 +91,7 @@ impl Tls {
             loaded: Mutex::new(Arc::new(loaded)),
             read_at: Mutex::new(Instant::now()),
             revoked: Arc::default(),
+            removal_count: AtomicU64::new(0),
         })))
     }
 
@@ -133,6 +140,22 @@ impl Tls {
         std::mem::replace(&mut *lock(&self.0.revoked), Arc::clone(revoked)) != *revoked
     }
 
+    /// The hash of a trusted CA that vouches for a caller's certificates at this time.
+    pub(super) fn authority(&self, chain: &[CertificateDer<'_>], time: UnixTime) -> Option<u128> {
+        let ((leaf, intermediates), loaded) = (chain.split_first()?, self.loaded());
+        let mut all = loaded.authorities.iter();
+        let found = all.find(|(_, it)| it.verify_client_cert(leaf, intermediates, time).is_ok());
+        found.map(|(hash, _)| *hash)
+    }
+
+    pub(super) fn trusts(&self, authority: u128) -> bool {
+        lock(&self.0.loaded).trusts(authority)
+    }
+
+    pub(super) fn removal_count(&self) -> u64 {
+        self.0.removal_count.load(Ordering::Acquire)
+    }
+
     /// Reads the files again, and returns whether they have changed.
     pub(super) fn reload(&self) -> Result<bool, TlsError> {
         let (contents, old) = (read(&self.0.paths)?, self.loaded());
@@ -141,7 +164,9 @@ impl Tls {
         }
         let new = Loaded::parse(&self.0.paths, contents)?;
         check_principal(&self.0.paths[1], &new.principal, &old.principal)?;
+        let is_removal = old.authorities.iter().any(|(hash, _)| !new.trusts(*hash));
         *lock(&self.0.loaded) = Arc::new(new);
+        (self.0.removal_count).fetch_add(is_removal.into(), Ordering::Release);
         Ok(true)
     }
 
@@ -213,6 +238,10 @@ fn check_principal(path: &Path, found: &Principal, expected: &Principal) -> Resu
 }
 
 impl Loaded {
+    fn trusts(&self, authority: u128) -> bool {
+        self.authorities.iter().any(|(hash, _)| *hash == authority)
+    }
+
     fn parse(
         [ca_path, path, key_path]: &[PathBuf; 3],
         contents: [Vec<u8>; 3],
@@ -280,17 +309,24 @@ impl Loaded {
                 .map_err(invalid)?;
         }
 
-        // While a CA is replaced or renewed, the file also has roots that do not matter.
-        let has_issued = |root: &&CertificateDer<'static>| {
-            let mut only = RootCertStore::empty();
-            only.add_parsable_certificates([(*root).clone()]);
-            WebPkiClientVerifier::builder_with_provider(only.into(), Arc::clone(&provider))
-                .build()
-                .is_ok_and(|it| it.verify_client_cert(leaf, intermediates, now).is_ok())
-        };
         let validity_of = |it: &CertificateDer<'_>| certificate::validity(it).ok();
-        let issuers = authorities.iter().filter(has_issued);
-        let root = issuers.filter_map(validity_of).max_by_key(|(_, end)| *end);
+        let (mut verifiers, mut issuers) = (Vec::new(), Vec::new());
+        for root in &authorities {
+            let mut only = RootCertStore::empty();
+            only.add_parsable_certificates([root.clone()]);
+            let verifier =
+                WebPkiClientVerifier::builder_with_provider(only.into(), Arc::clone(&provider));
+            let verifier = verifier.build().expect("the root was added before");
+            // While a CA is replaced or renewed, the file also has roots whose expiry does not matter.
+            if verifier
+                .verify_client_cert(leaf, intermediates, now)
+                .is_ok()
+            {
+                issuers.extend(validity_of(root));
+            }
+            verifiers.push((certificate::authority(root).map_err(at(ca_path))?, verifier));
+        }
+        let root = issuers.into_iter().max_by_key(|(_, end)| *end);
         let mut expiries = Expiries::new(
             validity,
             intermediates.iter().filter_map(validity_of).chain(root),
@@ -320,6 +356,7 @@ impl Loaded {
             contents,
             principal,
             expiries,
+            authorities: verifiers,
             as_caller,
             server,
             listener,

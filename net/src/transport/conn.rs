@@ -11,7 +11,7 @@ use ringwood_core::catalog::access::{Certificate, Principal};
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::header::{ClusterTag, FRAME_SIZE_MAX};
 use ringwood_core::frame::refusal::{Refusal, Stranger};
-use ringwood_core::frame::{Frame, Gate, Lane};
+use ringwood_core::frame::{Frame, Gate, Lane, v2};
 use ringwood_core::id::{ConnectionId, Nanos};
 use ringwood_core::limits::{CONNECTION_QUEUE_SIZE_MAX, READER_PATIENCE, STRANGER_COUNT_MAX};
 use ringwood_core::router::guard::{Credential, Guard, Remote};
@@ -66,8 +66,8 @@ pub(crate) struct Connection {
     timeouts: Timeouts,
     /// Already reported as a slow reader.
     is_slow: bool,
-    /// Its hello offered wire version 2.
-    pub(crate) reads_v2: bool,
+    /// The newest wire version that its hello offered.
+    pub(crate) version: u8,
     /// When its hello arrived.
     pub(crate) greeted_at: Nanos,
     pub(crate) account: Account,
@@ -91,6 +91,8 @@ pub(crate) struct Connections {
     pub(crate) tag: ClusterTag,
     /// The revocation generation at which all certificates were last checked.
     pub(crate) checked_generation: u64,
+    /// The removals of CAs after which the links were last dropped.
+    pub(crate) ca_removal_count: u64,
     budget: Budget,
     /// The token with which a connection's receives complete.
     receive_token: fn(ConnectionId) -> Token,
@@ -112,6 +114,7 @@ impl Connections {
             ready: Vec::new(),
             next: 1,
             checked_generation: 0,
+            ca_removal_count: 0,
             tag,
             budget,
             receive_token,
@@ -144,7 +147,7 @@ impl Connections {
             receive_token: (self.receive_token)(id),
             timeouts: Timeouts::new(now),
             is_slow: false,
-            reads_v2: false,
+            version: 0,
             greeted_at: Nanos(0),
             account: Account::default(),
         };
@@ -347,7 +350,10 @@ impl Connections {
 
     /// Sends a frame to every client that reads wire version 2.
     pub(crate) fn notify_v2_clients(&self, frame: &Bytes, effects: &mut Effects) {
-        let clients = self.clients.iter().filter(|id| self.list[id].reads_v2);
+        let clients = self
+            .clients
+            .iter()
+            .filter(|id| self.list[id].version >= v2::VERSION);
         effects
             .list
             .extend(clients.map(|id| reply(*id, frame.clone())));

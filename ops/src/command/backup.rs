@@ -499,6 +499,9 @@ fn report(
         let names = manifest.left_out.join(", ");
         warnings.push(format!("this backup leaves out {names}"));
     }
+    warnings.extend(manifest.omissions().map(|what| {
+        format!("an older release than the cluster's took this backup, so it lacks {what}; set that again after a restore")
+    }));
     warn(&warnings);
     let logs = manifest.catalog.iter().flat_map(|it| &it.topology().logs);
     let logs = logs.filter(|(_, log)| !log.is_kept());

@@ -23,6 +23,8 @@ pub struct Certificate {
     /// In seconds since 1970.
     pub expires_at: i64,
     pub is_node: bool,
+    /// A hash of the trusted CA that vouches for it; 0 if none is known.
+    pub authority: u128,
 }
 
 impl Certificate {

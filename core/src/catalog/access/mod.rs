@@ -208,6 +208,16 @@ impl Default for Policy {
     }
 }
 
+impl Policy {
+    /// Whether it denies something that a copy made by release 0.1.3 would allow.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_level_4(&self) -> bool {
+        let mut grants = self.users.values().flat_map(|user| &user.grants);
+        !self.revoked_certificates.is_empty() || grants.any(|it| it.level_4_feature().is_some())
+    }
+}
+
 fn first_users() -> BTreeMap<String, User> {
     let admin = User {
         grants: [Grant::cluster(Right::Admin)].into(),

@@ -106,13 +106,12 @@ impl Planner<'_> {
             let sample = format!("{}{rest}{partition}", it.prefix);
             user.meets(Need::On(it.right, it.resource, &sample))
         };
-        for it in grants
-            .iter()
-            .filter(|it| !it.is_exact && user.grants.contains(&it.counterpart()))
-        {
-            self.plan
-                .warnings
-                .push(format!("{name} keeps {}", it.counterpart()));
+        let has_same_name = |kept: &&Grant| {
+            let name = (kept.right, kept.resource, &kept.prefix);
+            (grants.iter()).any(|it| !it.is_exact && (it.right, it.resource, &it.prefix) == name)
+        };
+        for it in user.grants.iter().filter(has_same_name) {
+            self.plan.warnings.push(format!("{name} keeps {it}"));
         }
         for it in grants.iter().filter(remains) {
             self.plan

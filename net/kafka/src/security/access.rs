@@ -171,8 +171,11 @@ impl User {
 
     /// Why its connection must end. A user without rights stays, and gets Kafka's errors for that.
     pub(crate) fn flaw(&self) -> Option<&'static str> {
-        match *self.principal {
-            Principal::Anonymous => None,
+        match (&*self.principal, &self.proof.0) {
+            (Principal::Anonymous, _) => None,
+            (_, Proof::Certificate(it)) if self.security.has_lost_ca(it) => {
+                Some("its certificate's CA is no longer trusted")
+            }
             _ => self.flaw_in(&self.security.policy()),
         }
     }

@@ -183,6 +183,15 @@ impl Manifest {
         id_at(self.written_ms) + self.catalog.as_ref().map_or(PARTIAL, |_| "")
     }
 
+    /// What it lacks because it was written by an older release than its cluster's.
+    pub fn omissions(&self) -> Option<&'static str> {
+        let topology = self.catalog.as_ref()?.topology();
+        if self.format == 1 && topology.level >= Level::V3 {
+            return Some("ACLs, quotas and the settings of later releases");
+        }
+        (topology.level >= Level::V4 && topology.identity == 0).then_some("--heal-after")
+    }
+
     /// Whether it only tells `prune` that a run has begun, and which objects that run builds on.
     pub(super) fn is_announcement(&self) -> bool {
         self.run == self.written_ms

@@ -108,6 +108,9 @@ fn refuse_outdated(security: &Security, certificate: Certificate) -> Option<Resp
         false if certificate.has_lapsed(clock::agreed_date()) => {
             "the certificate has expired".into()
         }
+        false if security.has_lost_ca(&certificate) => {
+            "the certificate's CA is no longer trusted".into()
+        }
         false => return None,
     };
     Some(

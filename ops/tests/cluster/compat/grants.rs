@@ -28,9 +28,22 @@ fn stored_grants_keep_their_meaning_and_either_release_revokes_with_the_same_fla
     fleet.change("cluster upgrade");
     assert_eq!(reads(&fleet), [true, true]);
     fleet.fails(0, "user list", "covers partition 1 of topic t");
+    fleet.binary = old.clone();
+    fleet.run("backup create first");
+    fleet.binary = current().into();
+    fleet.fails(0, "backup verify first", "lacks --heal-after");
     fleet.run(&revoke);
     fleet.run(&grant);
     assert_eq!(reads(&fleet), [false, true]);
+    // The old release would store this grant as a wider one.
+    fleet.binary = old.clone();
+    fleet.fails(5, "backup create second", "too old to copy");
+    fleet.binary = current().into();
+    fleet.run("backup create first");
+    fleet.run(&format!("{grant} --exact"));
+    fleet.fails(0, &revoke, "bob keeps read on topic t-1");
+    fleet.run(&format!("{revoke} --exact"));
+    fleet.run(&grant);
     fleet.run("user grant bob describe --groups *");
     fleet.binary = old;
     assert!(fleet.run("user list").contains("t-1*"));

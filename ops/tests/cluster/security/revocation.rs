@@ -1,4 +1,4 @@
-//! Revoked certificates, and open connections of expired ones.
+//! Revoked certificates, and open connections of certificates that have expired or lost their CA.
 
 use std::io::Read;
 use std::process::Stdio;
@@ -64,6 +64,61 @@ fn a_revoked_or_expired_certificate_loses_every_port_and_its_successor_does_not(
     assert_eq!(served(&mut connect("bob")), [true; 2]);
     serve(&mut fleet, "n1", "--tls-cert certs/n1.crt");
     fleet.fails(8, "read a --tls-cert certs/leaked.crt", "was revoked");
+}
+
+#[test]
+fn removing_a_ca_ends_the_connections_of_its_certificates_and_no_others() {
+    let (http, kafka) = (unused_address(), unused_address());
+    let mut fleet = secure_fleet(2, "--logs a", "");
+    let ports = format!("--tls-cert certs/n1.crt --http {http} --kafka {kafka}");
+    serve(&mut fleet, "n1", &ports);
+    fleet.feed("append a", "x\n");
+    let read = |path| std::fs::read_to_string(fleet.dir(path)).unwrap();
+    let trust = |authorities: String| {
+        std::fs::write(fleet.dir("next.crt"), authorities).unwrap();
+        std::fs::rename(fleet.dir("next.crt"), fleet.dir("certs/ca.crt")).unwrap();
+    };
+    let await_reloads = |count| {
+        let has_reloaded = |node| log_of(&fleet, node).matches("reloaded the TLS").count() >= count;
+        eventually("the nodes reload", || {
+            ["n1", "n2"].map(has_reloaded) == [true; 2]
+        });
+    };
+    let install = |from: &str, to: &str| copy(&fleet, &format!("../new/{from}"), to);
+    let connect =
+        |name| [&http, &kafka].map(|it| Stream::connect_as(it, &fleet.dir("certs"), name));
+    let served = |[web, broker]: &mut [Stream; 2]| {
+        [get(web, "/").starts_with("HTTP/1.1 200"), is_served(broker)]
+    };
+
+    copy(&fleet, "n2", "leaked");
+    fleet.run("cert init --dir new");
+    trust(read("certs/ca.crt") + &read("new/ca.crt"));
+    await_reloads(1);
+    install("admin", "admin");
+    let mut tail = fleet.command("tail a --from 0 --tls-cert certs/leaked.crt");
+    let mut tail = Served(tail.stdout(Stdio::piped()).spawn().unwrap());
+    let stdout = tail.0.stdout.as_mut().unwrap();
+    stdout.read_exact(&mut [0]).unwrap();
+    let (mut old, mut new) = (connect("leaked"), connect("admin"));
+    for (name, address) in &fleet.addresses {
+        fleet.run(&format!(
+            "cert issue --dir new --node {name} --host {address}"
+        ));
+        install(name, name);
+    }
+    await_reloads(2);
+    assert_eq!([served(&mut old), served(&mut new)], [[true; 2]; 2]);
+
+    trust(read("new/ca.crt"));
+    eventually("the reader ends", || tail.0.try_wait().unwrap().is_some());
+    assert_eq!(tail.0.wait().unwrap().code(), Some(8));
+    await_reloads(3);
+    assert_eq!(
+        [served(&mut old), served(&mut new)],
+        [[false; 2], [true; 2]]
+    );
+    fleet.feed("append a", "y\n");
 }
 
 #[test]
