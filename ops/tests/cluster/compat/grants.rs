@@ -41,7 +41,7 @@ fn stored_grants_keep_their_meaning_and_either_release_revokes_with_the_same_fla
     fleet.binary = current().into();
     fleet.run("backup create first");
     fleet.run(&format!("{grant} --exact"));
-    fleet.fails(0, &revoke, "bob keeps read on topic t-1");
+    assert!(fleet.run(&revoke).contains("bob keeps read on topic t-1"));
     fleet.run(&format!("{revoke} --exact"));
     fleet.run(&grant);
     fleet.run("user grant bob describe --groups *");

@@ -101,6 +101,7 @@ fn removing_a_ca_ends_the_connections_of_its_certificates_and_no_others() {
     let stdout = tail.0.stdout.as_mut().unwrap();
     stdout.read_exact(&mut [0]).unwrap();
     let (mut old, mut new) = (connect("leaked"), connect("admin"));
+    assert_eq!([served(&mut old), served(&mut new)], [[true; 2]; 2]);
     for (name, address) in &fleet.addresses {
         fleet.run(&format!(
             "cert issue --dir new --node {name} --host {address}"
