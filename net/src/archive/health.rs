@@ -10,7 +10,7 @@ use ringwood_core::archive::{Chain, Error, Link, Objects, Tier, Want};
 use ringwood_core::id::{GroupId, ShardId};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Service;
+use super::{Folder, Service};
 use crate::event_loop::Command;
 use crate::threading::lock;
 
@@ -20,6 +20,8 @@ const FAILING_TIME_MIN: Duration = Duration::from_secs(2);
 /// A failure is forgotten if its request is not repeated for this long. Deletions wait longer, and always return.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
 const OVERDUE_TIME: Duration = Duration::from_secs(5);
+/// A write to a directory gets one more second for this many bytes.
+const WRITE_RATE_MIN: usize = 1 << 20;
 const DAMAGE_CHECK_PAUSE: Duration = Duration::from_secs(2);
 
 /// A node's use of the archive.
@@ -45,7 +47,8 @@ pub(super) enum Subject {
     Read,
     Sweep(GroupId),
     Purge,
-    Overdue,
+    OverdueClaim,
+    OverdueWrite(GroupId),
 }
 
 #[derive(Default)]
@@ -90,13 +93,39 @@ impl Service {
         failures.retain(|it, _| !matches!(it, Subject::Sweep(group) if is_gone(*group)));
     }
 
-    /// Runs a check of the claim, and notes a failure for each second that it is overdue.
+    /// Runs a check of the claim.
     pub(super) async fn watch<T>(&self, check: impl Future<Output = T>) -> T {
-        let (mut check, mut limit) = (std::pin::pin!(check), OVERDUE_TIME);
+        (self.note_delay(Subject::OverdueClaim, OVERDUE_TIME, check)).await
+    }
+
+    /// Writes an object of a log. A request to S3 times out, but a write to a directory can hang for ever.
+    pub(super) async fn write(
+        &self,
+        folder: &Folder,
+        group: GroupId,
+        path: String,
+        bytes: Vec<u8>,
+    ) -> Result<(), String> {
+        let patience = OVERDUE_TIME + Duration::from_secs((bytes.len() / WRITE_RATE_MIN) as u64);
+        let write = folder.store.put(path, bytes);
+        match folder.location.to_ascii_lowercase().starts_with("s3://") {
+            true => write.await,
+            false => (self.note_delay(Subject::OverdueWrite(group), patience, write)).await,
+        }
+    }
+
+    /// Runs a request, and notes a failure for each second that it is overdue.
+    async fn note_delay<T>(
+        &self,
+        subject: Subject,
+        patience: Duration,
+        request: impl Future<Output = T>,
+    ) -> T {
+        let (mut request, mut limit) = (std::pin::pin!(request), patience);
         loop {
-            if let Ok(result) = timeout(limit, &mut check).await {
-                if limit == OVERDUE_TIME {
-                    self.note(Subject::Overdue, None);
+            if let Ok(result) = timeout(limit, &mut request).await {
+                if limit == patience {
+                    self.note(subject, None);
                 }
                 return result;
             }
@@ -106,7 +135,7 @@ impl Service {
                 .as_ref()
                 .filter(|_| topology.has_tiered_log());
             self.note(
-                Subject::Overdue,
+                subject,
                 archive.map(|it| format!("{} is slow or does not answer", it.location)),
             );
             limit = Duration::from_secs(1);

@@ -48,9 +48,9 @@ impl Leader {
             self.folder().await?,
             serde_json::to_vec(it).expect("plain data"),
         );
-        folder
-            .store
-            .put(folder.description(self.tier.group), json)
+        let group = self.tier.group;
+        (self.service)
+            .write(&folder, group, folder.description(group), json)
             .await
     }
 }
@@ -96,7 +96,9 @@ impl Host for Leader {
     async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), String> {
         let (folder, size) = (self.folder().await?, bytes.len() as u64);
         let path = folder.object(self.tier.group, name);
-        folder.store.put(path.clone(), bytes).await?;
+        (self.service)
+            .write(&folder, self.tier.group, path.clone(), bytes)
+            .await?;
         self.service.count(|it| it.uploaded_bytes += size);
         // A directory may have been unmounted, mounted or replaced meanwhile.
         self.service.check_claim().await?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use ringwood_testing::file_system::file_systems;
 use ringwood_testing::http::scrape;
 use ringwood_testing::{
     Fleet, Served, command, current, eventually, feed, pid_of, skip, skip_journal_fill, start,
@@ -211,6 +212,26 @@ fn records_in_s3_outlast_an_outage_and_a_replacement_until_they_expire() {
     fleet.run("log alter a --retain-size 1KB --retain-for 1s");
     eventually("the objects expire", || objects(&s3, "").is_empty());
     assert_eq!(fleet.json("log describe a")["first_offset"], "7");
+}
+
+#[test]
+fn a_directory_whose_writes_hang_raises_the_alarm_and_loses_nothing() {
+    let home = tempdir();
+    let Some(file_systems) = file_systems(home.path(), 1) else {
+        return;
+    };
+    let fleet = Fleet::start(1, "--logs a --shards 1");
+    fleet.set_archive(home.path().join("node-1/archive").display());
+    fleet.change(&format!("log alter a {TIERED}"));
+    fleet.feed("append a", "before\n");
+    fleet.await_eviction("a");
+
+    let frozen = file_systems[0].freeze();
+    fleet.feed("append a", "during\n");
+    fleet.await_alarm("is slow or does not answer");
+    drop(frozen);
+    fleet.await_eviction("a");
+    assert_eq!(fleet.run("read a"), "before\nduring\n");
 }
 
 #[test]
