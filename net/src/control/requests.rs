@@ -252,16 +252,7 @@ impl Control {
                 offset,
                 until,
             } => encode(&self.watch_lease(&name, offset, until).await?),
-            // An older client drops the fields that it does not know, and would back up wider rights.
-            Request::Local(Local::Snapshot)
-                if caller.greeting.version < VERSION_5 && policy.needs_level_4() =>
-            {
-                let reason = "this client is too old to copy the cluster's revoked certificates \
-                    and its topic, exact or describe grants";
-                let fix = "install 0.1.4 or later on this host";
-                return Err(Refusal::new(Check::Invalid, reason, fix).into());
-            }
-            Request::Local(request) => self.dispatch_local(request, data).await?,
+            Request::Local(request) => self.dispatch_local(caller, request, data).await?,
         };
         if !is_write {
             authorise()?;
@@ -271,6 +262,7 @@ impl Control {
 
     async fn dispatch_local(
         self: &Rc<Self>,
+        caller: Caller,
         request: Local,
         data: Bytes,
     ) -> Result<Vec<u8>, CallError> {
@@ -288,6 +280,13 @@ impl Control {
             Local::Timings => return Ok(encode(&self.setup.shards.timings().await)),
             Local::Snapshot => {
                 self.started().await?;
+                // An older client drops the fields that it does not know, and would back up wider rights.
+                if caller.greeting.version < VERSION_5 && self.catalog().policy().needs_level_4() {
+                    let reason = "this client is too old to copy the cluster's revoked certificates \
+                        and its topic, exact or describe grants";
+                    let fix = "install 0.1.4 or later on this host";
+                    return Err(Refusal::new(Check::Invalid, reason, fix).into());
+                }
                 return Ok(encode(&*self.catalog()));
             }
             Local::Compare { revision, address } => {
