@@ -51,6 +51,13 @@ const BACKLOG_RETRY: Nanos = Nanos::from_micros(200);
 /// How long shutdown waits for pending replies, leadership transfers and client notifications.
 const SHUTDOWN_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 
+/// How long a stopping shard waits for its last writes.
+const DRAIN_TIMEOUT: Nanos = Nanos::from_millis(8_000);
+
+/// How long a shard may take to stop, unless the kernel blocks its thread.
+pub(crate) const STOP_TIME_MAX: Duration =
+    Duration::from_nanos(SHUTDOWN_TIMEOUT.0 + DRAIN_TIMEOUT.0);
+
 /// The operation that a completion belongs to, encoded in its token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Job {
@@ -667,7 +674,7 @@ impl EventLoop {
 
     /// Waits for the writes in flight, so that a clean stop leaves no torn tail to recover.
     fn drain_writes(&mut self, completions: &mut Vec<Completion>) -> Result<(), NodeFailure> {
-        let deadline = clock::now().after(Nanos::from_millis(8_000));
+        let deadline = clock::now().after(DRAIN_TIMEOUT);
         loop {
             for completion in completions.drain(..) {
                 if completion.token == Token::WAKER {

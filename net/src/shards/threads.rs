@@ -11,14 +11,14 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::launch::Plan;
 use super::{Running, Shards};
-use crate::event_loop::ShardEvent;
 use crate::event_loop::mesh::Mesh;
+use crate::event_loop::{STOP_TIME_MAX, ShardEvent};
 use crate::failure::{NodeFailure, StartError};
 use crate::ring::Socket;
 use crate::threading::lock;
 
 /// How long a stop may take. A stalled disk does not delay it further.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = STOP_TIME_MAX.saturating_add(Duration::from_secs(1));
 
 /// The running threads. Dropping them stops them and waits.
 #[derive(Debug)]
