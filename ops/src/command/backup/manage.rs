@@ -29,7 +29,7 @@ pub(super) struct PruneArgs {
     /// Keep this many of the latest backups
     #[arg(long, group = "limit", value_name = "N")]
     keep: Option<NonZeroUsize>,
-    /// Keep the backups up to this age (36h, 30d), and always the latest
+    /// Keep the backups up to this age (36h, 30d), and always the latest. Ages count up to at most a day after the latest backup
     #[arg(long, group = "limit", value_name = "AGE", value_parser = parse_age)]
     keep_for: Option<Duration>,
     #[command(flatten)]
