@@ -249,13 +249,13 @@ impl World {
         result.map(Into::into)
     }
 
-    /// Checks the next records, and adds their blocks to the object. Returns false if that is full.
-    async fn copy(&self, object: &mut Builder, mode: ReadMode) -> Result<bool, AskError> {
+    /// Checks the next records, and adds their blocks to the object. Returns false if that is full or reaches `end`.
+    async fn copy(&self, object: &mut Builder, end: u64, mode: ReadMode) -> Result<bool, AskError> {
         let from = Offset(object.end());
         let mut fetched = self.fetch(from.0, mode, Isolation::None).await?;
         let mut body = Vec::new();
         for block in fetched.checked(GROUP, from).unwrap() {
-            if !object.reserve(&block) {
+            if object.end() >= end || !object.reserve(&block) {
                 return Ok(false);
             }
             if let Some(mut fragments) = fetched.fragments() {
@@ -309,6 +309,7 @@ impl World {
             _ = self
                 .copy(
                     &mut Builder::new(self.below(end + 1) as u64, usize::MAX),
+                    u64::MAX,
                     mode,
                 )
                 .await;
@@ -320,7 +321,10 @@ impl World {
         let mut from = 0;
         while from < self.state().acked {
             let mut object = Builder::new(from, usize::MAX);
-            from = match self.copy(&mut object, ReadMode::Linearizable).await {
+            from = match self
+                .copy(&mut object, u64::MAX, ReadMode::Linearizable)
+                .await
+            {
                 Err(AskError::Trimmed { first_offset }) => first_offset.0,
                 result => result.map(|_| object.end()).unwrap(),
             };
@@ -399,7 +403,7 @@ impl Host for Node<'_> {
         while object.end() < end
             && self
                 .0
-                .copy(object, ReadMode::Linearizable)
+                .copy(object, end, ReadMode::Linearizable)
                 .await
                 .map_err(drop)?
         {}
