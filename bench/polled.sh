@@ -4,7 +4,7 @@
 #
 #   bench/polled.sh target/release/ringwood DIR [ROUNDS]
 #
-# DIR is on the disk to measure. Needs jq, strace and permission to trace. A round takes about 40 s.
+# DIR is on the disk to measure. Needs jq, strace and permission to trace. A round takes about a minute.
 set -euo pipefail
 
 if [[ ! -x ${1:-} || ! -d ${2:-} ]]; then
@@ -17,7 +17,7 @@ trap 'jobs -p | xargs -r kill 2>/dev/null || true; wait; rm -rf "$home"' EXIT
 export RINGWOOD_ENDPOINTS=${RINGWOOD_ADDRESS:-127.0.0.1:7451}
 "$ringwood" init "$home/n1" --cluster polled --node n1 --voters "n1=$RINGWOOD_ENDPOINTS" --logs log-0 &>/dev/null
 
-load() { "$ringwood" bench --closed --warmup 1s --duration 3s -o json --concurrency "$1"; }
+load() { "$ringwood" bench --closed --warmup 1s --duration "${2:-10s}" -o json --concurrency "$1"; }
 
 # measure FLOOR [SERVE_ARGS...]
 measure() {
@@ -34,7 +34,7 @@ measure() {
     load 1024 | jq -r '"  1024 in flight: \(.acked_per_s | round)/s"'
     thread=$(grep -l '^shard-0' /proc/"$node"/task/*/comm | cut -d/ -f5)
     (sleep 1.5 && exec timeout -s INT 2 strace -q -p "$thread" -o "$home/calls") &
-    load 1024 | jq -r '"  system calls in 2 s, traced at \(.acked_per_s | round)/s:"'
+    load 1024 3s | jq -r '"  system calls in 2 s, traced at \(.acked_per_s | round)/s:"'
     cut -d'(' -f1 "$home/calls" | sort | uniq -c
     kill "$node"
     wait

@@ -20,7 +20,7 @@ from urllib.request import urlopen
 HOST, PORT = "127.0.0.1", 17700
 BUCKET = f"http://{HOST}:{PORT + 23}/bucket"
 CURL = "curl -sf --aws-sigv4 aws:amz:us-east-1:s3 -u id:secret -H x-amz-content-sha256:UNSIGNED-PAYLOAD"
-RECORD_COUNT = 600_000
+RECORD_COUNT = 2_400_000
 ROUND_COUNT = 3
 
 
@@ -81,20 +81,19 @@ class Cluster:
             for thread in os.listdir(f"/proc/{pid}/task"):
                 os.sched_setaffinity(int(thread), cores[pid == self.store :: 2])
 
-    def appends(self, flags: str, load: str) -> tuple[float, float]:
+    def appends(self, flags: str) -> tuple[float, float]:
         """The rate and the p99 of appends to a new log."""
         self.run(f"log create load {flags} --wait")
-        it = self.json(f"bench --log load {load} --warmup 1s --duration 4s")
+        it = self.json(f"bench --log load --closed --concurrency 1024 --warmup 1s --duration 10s")
         self.run("log delete load -y")
         time.sleep(1)
         return it["acked"], it["p99_us"]
 
 
 def measure_appends(it: Cluster, name: str) -> None:
-    for load in ["--closed --concurrency 1024", "--rate 50000"]:
-        pairs = [[it.appends(flags, load) for flags in ["--retain-size 256MiB", "--tier --local-retain-size 256MiB"]] for _ in range(ROUND_COUNT)]
-        report(f"{name}, {load}: rate with uploads / without", [tiered[0] / plain[0] for plain, tiered in pairs])
-        report(f"{name}, {load}: p99 with uploads / without", [tiered[1] / plain[1] for plain, tiered in pairs])
+    pairs = [[it.appends(flags) for flags in ["--retain-size 256MiB", "--tier --local-retain-size 256MiB"]] for _ in range(ROUND_COUNT)]
+    report(f"{name}: rate with uploads / without", [tiered[0] / plain[0] for plain, tiered in pairs])
+    report(f"{name}: p99 with uploads / without", [tiered[1] / plain[1] for plain, tiered in pairs])
 
 
 def measure(it: Cluster) -> None:

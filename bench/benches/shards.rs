@@ -158,7 +158,7 @@ fn measure(dir: &Path, shard_count: usize, append_count: usize) -> [f64; 2] {
 fn main() {
     let (base, round_count, append_count) =
         if std::env::args().any(|argument| argument == "--bench") {
-            ("/dev/shm", 9, 1 << 20)
+            ("/dev/shm", 3, 3 << 22)
         } else {
             (env!("CARGO_TARGET_TMPDIR"), 1, 1 << 13)
         };
