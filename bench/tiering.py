@@ -84,7 +84,7 @@ class Cluster:
     def appends(self, flags: str) -> tuple[float, float]:
         """The rate and the p99 of appends to a new log."""
         self.run(f"log create load {flags} --wait")
-        it = self.json(f"bench --log load --closed --concurrency 1024 --warmup 1s --duration 10s")
+        it = self.json("bench --log load --closed --concurrency 1024 --warmup 1s --duration 10s")
         self.run("log delete load -y")
         time.sleep(1)
         return it["acked"], it["p99_us"]
