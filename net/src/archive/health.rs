@@ -106,25 +106,25 @@ impl Service {
         path: String,
         bytes: Vec<u8>,
     ) -> Result<(), String> {
-        let patience = OVERDUE_TIME + Duration::from_secs((bytes.len() / WRITE_RATE_MIN) as u64);
+        let threshold = OVERDUE_TIME + Duration::from_secs((bytes.len() / WRITE_RATE_MIN) as u64);
         let write = folder.store.put(path, bytes);
         match folder.location.to_ascii_lowercase().starts_with("s3://") {
             true => write.await,
-            false => (self.note_delay(Subject::OverdueWrite(group), patience, write)).await,
+            false => (self.note_delay(Subject::OverdueWrite(group), threshold, write)).await,
         }
     }
 
-    /// Runs a request, and notes a failure for each second that it is overdue.
+    /// Runs a request to its end, and notes a failure for each second that it takes beyond `threshold`.
     async fn note_delay<T>(
         &self,
         subject: Subject,
-        patience: Duration,
+        threshold: Duration,
         request: impl Future<Output = T>,
     ) -> T {
-        let (mut request, mut limit) = (std::pin::pin!(request), patience);
+        let (mut request, mut limit) = (std::pin::pin!(request), threshold);
         loop {
             if let Ok(result) = timeout(limit, &mut request).await {
-                if limit == patience {
+                if limit == threshold {
                     self.note(subject, None);
                 }
                 return result;
