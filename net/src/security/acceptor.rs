@@ -244,7 +244,9 @@ async fn reload(security: &Security) {
         failure = result.err();
         // A certificate and its key are replaced one after the other, so one failure means nothing.
         if let (Some(error), 1) = (&failure, failure_count) {
-            notices.report(format!("warning: keeping the previous TLS files: {error}"));
+            notices.report(format!(
+                "warning: keeping the previous TLS files: {error}; the previous CAs stay trusted"
+            ));
         }
     }
 }

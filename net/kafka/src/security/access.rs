@@ -44,8 +44,19 @@ pub(crate) enum Proof {
 
 impl Proof {
     /// Why it no longer holds.
-    fn flaw(&self, policy: &Policy, principal: &Principal) -> Option<&'static str> {
+    fn flaw(
+        &self,
+        security: &Security,
+        policy: &Policy,
+        principal: &Principal,
+    ) -> Option<&'static str> {
         let (current, used) = match (self, principal) {
+            (Self::Certificate(it), _) if it.has_lapsed(clock::agreed_date()) => {
+                return Some("its certificate has expired");
+            }
+            (Self::Certificate(it), _) if security.has_lost_ca(it) => {
+                return Some("its certificate's CA is no longer trusted");
+            }
             (Self::Certificate(it), _) => {
                 return policy
                     .is_revoked(it.id)
@@ -171,11 +182,8 @@ impl User {
 
     /// Why its connection must end. A user without rights stays, and gets Kafka's errors for that.
     pub(crate) fn flaw(&self) -> Option<&'static str> {
-        match (&*self.principal, &self.proof.0) {
-            (Principal::Anonymous, _) => None,
-            (_, Proof::Certificate(it)) if self.security.has_lost_ca(it) => {
-                Some("its certificate's CA is no longer trusted")
-            }
+        match *self.principal {
+            Principal::Anonymous => None,
             _ => self.flaw_in(&self.security.policy()),
         }
     }
@@ -196,7 +204,7 @@ impl User {
                 (!policy.permits_login(other)).then_some("its node was removed from the cluster")
             }
         };
-        let outdated = self.proof.0.flaw(policy, &self.principal);
+        let outdated = self.proof.0.flaw(&self.security, policy, &self.principal);
         if outdated.is_some() {
             self.proof.1.store(true, Ordering::Relaxed);
         }

@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse, SaslHandshakeResponse};
 use ringwood_core::catalog::access::{Policy, TOKEN_USER_PREFIX};
-use ringwood_net::clock;
 use ringwood_net::security::audit::Kind;
 use ringwood_net::security::{Principal, distinguished_name};
 use tokio::time::sleep;
@@ -257,9 +256,6 @@ impl<'a> Login<'a> {
             {
                 (self.gate.counters.expired_sessions).fetch_add(1, Ordering::Relaxed);
                 "its token has expired, and it did not log in again"
-            }
-            Ok(_) if matches!(&self.proof, Proof::Certificate(it) if it.has_lapsed(clock::agreed_date())) => {
-                "its certificate has expired"
             }
             Ok((user, _)) => match user.flaw() {
                 Some(cause) => cause,
