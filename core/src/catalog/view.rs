@@ -48,10 +48,14 @@ pub struct Overview {
     /// The user is not an administrator, so `operations` has only the running one.
     #[serde(default)]
     pub is_history_hidden: bool,
-    /// The node's clock, in seconds since 1970.
+    /// A time that most nodes' clocks have not passed, in seconds since 1970. It dates what is stored.
     #[doc(hidden)]
     #[serde(default)]
     pub time: Option<u64>,
+    /// A time that most nodes' clocks have reached. Ages count up to it. Release 0.1.3 omits it.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earliest_time: Option<u64>,
 }
 
 /// A node.
@@ -297,6 +301,7 @@ impl Catalog {
         });
         Overview {
             time: None,
+            earliest_time: None,
             revision: self.topology.revision,
             level: self.topology.level.0,
             has_catalog: self.is_enabled(),

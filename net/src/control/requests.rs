@@ -347,10 +347,11 @@ impl Control {
             Some(CallError::Unavailable(problem)) => Some(problem),
             _ => self.own_problem(),
         };
-        // It can date a backup, and so decide when that is pruned.
+        // These times decide what a client trims and prunes.
         let log = catalog.topology().logs.get(&CATALOG);
         let dates = log.and_then(|it| self.shared.clocks.dates(&it.voters));
         overview.time = dates.map(|it| it.latest / 1000);
+        overview.earliest_time = dates.map(|it| it.earliest / 1000);
         for member in &mut overview.members {
             (member.disk, member.certificates) =
                 vitals.get(&member.id).copied().unwrap_or_default();

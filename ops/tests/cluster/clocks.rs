@@ -4,7 +4,7 @@ use std::process::Command;
 
 use ringwood_testing::http::scrape;
 use ringwood_testing::{
-    Fleet, eventually, feed, skip_journal_fill, start, succeed, unused_address,
+    Fleet, eventually, feed, skip_journal_fill, start, stderr, succeed, unused_address,
 };
 
 pub(crate) const TIERED: &str = "--tier --local-retain-for 0s";
@@ -22,19 +22,19 @@ pub(crate) fn await_expiry(fleet: &Fleet) {
     fleet.await_records("brief", "");
 }
 
-/// Starts n3, whose clock is behind by as many days as the file `days-behind` has bytes.
-fn serve_with_own_clock(fleet: &mut Fleet, args: &str) {
+/// Starts a node whose clock is behind by as many days as the file `days-behind` has bytes.
+fn serve_with_own_clock(fleet: &mut Fleet, name: &str, args: &str) {
     let library = fleet.dir("clocks.so");
     let flags = ["-shared", "-fPIC", "-xc", "-", "-o"];
     succeed(
         Command::new("cc").args(flags).arg(&library),
         include_str!("clocks.c"),
     );
-    skip_journal_fill(&fleet.dir("n3"));
-    let mut serve = fleet.command(&format!("serve n3 --spin never --no-balance {args}"));
+    skip_journal_fill(&fleet.dir(name));
+    let mut serve = fleet.command(&format!("serve {name} --spin never --no-balance {args}"));
     fleet
         .running
-        .insert("n3".into(), start(serve.env("LD_PRELOAD", library)));
+        .insert(name.into(), start(serve.env("LD_PRELOAD", library)));
     fleet.await_health();
 }
 
@@ -42,7 +42,7 @@ fn serve_with_own_clock(fleet: &mut Fleet, args: &str) {
 fn a_leader_whose_clock_is_outside_the_certificates_validity_keeps_serving() {
     let mut fleet = crate::security::secure_fleet(3, "--logs first", "--no-balance");
     fleet.kill("n3");
-    serve_with_own_clock(&mut fleet, "--tls-cert certs/n3.crt");
+    serve_with_own_clock(&mut fleet, "n3", "--tls-cert certs/n3.crt");
     lead(&fleet, &["first"]);
     std::fs::write(fleet.dir("days-behind"), [0; 60]).unwrap();
     eventually("status names the cause", || {
@@ -58,7 +58,7 @@ fn a_leader_whose_clock_was_behind_keeps_records_tombstones_and_objects() {
     let (mut fleet, http) = (Fleet::init(3, "--logs first"), unused_address());
     fleet.serve("n1", "--no-balance");
     fleet.serve("n2", "--no-balance");
-    serve_with_own_clock(&mut fleet, &format!("--http {http}"));
+    serve_with_own_clock(&mut fleet, "n3", &format!("--http {http}"));
     std::fs::create_dir(fleet.dir("archive")).unwrap();
     fleet.set_archive(fleet.dir("archive").display());
     fleet.change("log create brief --retain-for 1s");
@@ -96,4 +96,29 @@ fn a_leader_whose_clock_was_behind_keeps_records_tombstones_and_objects() {
     await_expiry(&fleet);
     let count = |log| fleet.run(&format!("read {log} -o json")).lines().count();
     assert_eq!(["plain", "tiered", "keyed"].map(count), [2, 1, 2]);
+}
+
+/// Two nodes stand for three of which one is down. n2 has the right time, and this host shares the clock of n1.
+#[test]
+fn a_host_that_is_ahead_with_half_of_the_nodes_trims_and_prunes_nothing_young() {
+    let mut fleet = Fleet::init(2, "--logs t-0");
+    fleet.serve("n1", "");
+    serve_with_own_clock(&mut fleet, "n2", "");
+    std::fs::write(fleet.dir("days-behind"), [0; 60]).unwrap();
+    eventually("n1 knows the other clock", || {
+        let mut plan = fleet.command("topic trim t --before-time 1d --dry-run");
+        let plan = plan.env("RINGWOOD_ENDPOINTS", &fleet.addresses["n1"]);
+        stderr(&feed(plan, b"")).contains("a clock is wrong")
+    });
+    fleet.feed("append t-0 --timestamp 63d", "old\n");
+    fleet.feed("append t-0 --timestamp 60d", "young\n");
+    fleet.run("topic trim t --before-time 1d --yes");
+    let records = fleet.run("read t-0");
+
+    let mut on_right_host = fleet.command("backup create copy");
+    succeed(on_right_host.env("LD_PRELOAD", fleet.dir("clocks.so")), "");
+    fleet.run("backup create copy");
+    fleet.run("backup prune copy --keep-for 7d");
+    let backup_count = fleet.run("backup list copy").lines().count();
+    assert_eq!((records.as_str(), backup_count), ("young\n", 2));
 }

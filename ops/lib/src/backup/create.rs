@@ -21,6 +21,7 @@ use super::manifest::{LogCopy, Manifest, object_path};
 use super::previous::{self, Previous};
 use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
+use crate::cli::time::SKEW_MAX_MS;
 use crate::remote::connect;
 
 /// An object is closed before it would exceed this size, unless it is empty.
@@ -67,8 +68,9 @@ struct Backup<'a> {
     progress_due: u64,
     uploads: VecDeque<(usize, JoinHandle<Result<(), Failure>>)>,
     copied_size: u64,
-    /// See [`Previous::lead`].
+    /// See [`Previous::lead`] and [`Previous::lead_max`].
     lead: u64,
+    lead_max: u64,
     /// The logs of the latest complete backup.
     known: Option<Topology>,
     archive_wait: Duration,
@@ -88,6 +90,7 @@ pub fn create<'a>(
             parent,
             complete,
             lead,
+            lead_max,
         } = previous::check(client, store, options.is_full, &mut warnings).await?;
         manifest.has_tls = options.has_tls;
         let mut backup = Backup {
@@ -98,6 +101,7 @@ pub fn create<'a>(
             uploads: VecDeque::new(),
             copied_size: 0,
             lead,
+            lead_max,
             known: complete
                 .iter()
                 .flat_map(|it| &it.catalog)
@@ -420,6 +424,8 @@ impl Backup<'_> {
         loop {
             // Another run may have taken the name.
             self.manifest.written_ms = self.now().max(self.manifest.written_ms + 1);
+            self.manifest.earliest_ms = Some(previous::now().saturating_sub(self.lead_max))
+                .filter(|it| it + SKEW_MAX_MS < self.manifest.written_ms);
             if is_first {
                 // Without a difference, two runs would each take the other's announcement for their own.
                 (self.manifest.run, self.manifest.nonce) =

@@ -37,6 +37,9 @@ pub struct Manifest {
     pub(super) nonce: u32,
     /// When it was written, in milliseconds since 1970. It is above that of all earlier manifests.
     pub written_ms: u64,
+    /// The earliest that the true time may have been, if the clocks left `written_ms` in doubt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) earliest_ms: Option<u64>,
     /// The ends of the logs were read between these times.
     pub cut_ms: (u64, u64),
     /// `None` if it is partial.

@@ -21,6 +21,8 @@ pub(super) struct Previous {
     pub(super) complete: Option<Manifest>,
     /// How far this host's clock is ahead of the cluster's, in milliseconds.
     pub(super) lead: u64,
+    /// The same for the earliest clock, which differs while no majority of the nodes' clocks agrees.
+    pub(super) lead_max: u64,
 }
 
 pub(super) fn now() -> u64 {
@@ -91,18 +93,22 @@ pub(super) async fn check(
             )
         }));
     }
-    let node = client
-        .overview()
-        .await
-        .map_err(connect::catalog_failure)?
-        .time;
-    let node = node.map(|it| it.saturating_mul(1000));
+    let overview = client.overview().await.map_err(connect::catalog_failure)?;
+    let [node, earliest] =
+        [overview.time, overview.earliest_time].map(|it| Some(it?.saturating_mul(1000)));
     let lead = check_clock(now(), node, manifest.written_ms, warnings);
+    let lead_max = lead.max(earliest.map_or(0, |it| now().saturating_sub(it)));
+    if lead_max > lead + SKEW_MAX_MS {
+        warnings.push(
+            "a clock is wrong: the nodes disagree, so this backup's date may be too late".into(),
+        );
+    }
     Ok(Previous {
         manifest,
         parent: parent.map(|it| it.name()),
         complete,
         lead,
+        lead_max,
     })
 }
 

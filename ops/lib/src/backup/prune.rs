@@ -33,13 +33,14 @@ impl Keep {
     }
 
     /// The time up to which ages count, with a warning if `now` would have deleted more of these backups.
-    fn date(&self, ids: &[&String], now: u64) -> (u64, Option<String>) {
-        let mut times = ids.iter().rev().filter_map(|id| time_of(id)).peekable();
-        let date = (times.peek()).map_or(now, |latest| now.min(latest + CLOCK_TRUST_MS));
+    /// The latest backup was taken no earlier than `reached`.
+    fn date(&self, ids: &[&String], reached: u64, now: u64) -> (u64, Option<String>) {
+        let times = ids.iter().rev().filter_map(|id| time_of(id));
+        let date = now.min(reached.saturating_add(CLOCK_TRUST_MS));
         let mut others = times.skip(self.count.max(1));
         let spares = others.any(|it| self.is_young(it, date) && !self.is_young(it, now));
         let warning = spares.then(|| format!(
-            "ages count up to {}, a day after the latest backup; check that backups still run and that this host's clock is right",
+            "ages count up to {}, a day after the latest backup; check that backups still run and that the clocks of this host and the nodes are right",
             manifest::show_time(date)
         ));
         (date, warning)
@@ -76,7 +77,9 @@ pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, F
             Failure::new(Exit::Refused, format!("{store} has no complete backup")).fix(fix),
         );
     };
-    let (date, warning) = keep.date(&ids, now());
+    let newest = Manifest::load(store, ids[ids.len() - 1]).await;
+    let reached = newest.map_err(explain)?.earliest_ms.unwrap_or(latest);
+    let (date, warning) = keep.date(&ids, reached, now());
     it.warnings.extend(warning);
     let kept = choose(store, &inventory.names, keep, latest.min(date), date).await?;
     let (mut has_whole_backup, mut left_out) = (false, None);
@@ -242,7 +245,7 @@ mod tests {
         let day = 86_400_000;
         let ids = [100, 120, 125].map(|it| manifest::id_at(it * day));
         let age = Some(Duration::from_millis(10 * day));
-        let date = |now| Keep { count: 1, age }.date(&ids.each_ref(), now * day);
+        let date = |now| Keep { count: 1, age }.date(&ids.each_ref(), 125 * day, now * day);
         assert_eq!(date(125), (125 * day, None));
         assert_eq!(date(128), (126 * day, None));
         assert!(matches!(date(185), (date, Some(_)) if date == 126 * day));

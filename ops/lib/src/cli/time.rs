@@ -48,7 +48,14 @@ impl Cutoff {
     /// If this host's clock is ahead of the cluster's, which is in seconds, an age counts from the cluster's.
     pub fn time(self, cluster: Option<u64>) -> i64 {
         let lead = (self.now.zip(cluster)).map(|(host, it)| host - it.cast_signed() * 1000);
-        self.time - lead.filter(|it| *it > SKEW_MAX_MS as i64).unwrap_or(0)
+        let Some(lead) = lead.filter(|it| *it > SKEW_MAX_MS as i64) else {
+            return self.time;
+        };
+        warn_once(format!(
+            "a clock is wrong, so the age counts from the earliest clock, and ends at {}",
+            show(self.time - lead)
+        ));
+        self.time - lead
     }
 }
 

@@ -66,7 +66,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         let extent = Extent::of(&client, logs[index]).await.map_err(fault)?;
         let before = match args.before_time {
             Some(cutoff) => client
-                .offset_at_time(log, cutoff.time(overview.time))
+                .offset_at_time(log, cutoff.time(overview.earliest_time.or(overview.time)))
                 .await
                 .map_err(fault)?
                 .map(|it| it.min(extent.end)),
