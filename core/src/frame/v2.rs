@@ -136,6 +136,13 @@ pub struct GroupTerm {
     pub group: u32,
 }
 
+/// Says that new clients cannot connect to the sender, so it should lead no log. Wire version 5 added it.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CertificateExpired {
+    /// Zero.
+    pub reserved: u64,
+}
+
 /// Asks a leader to slow its producers, because the sender's segment writes are behind. Wire version 5 added it.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IntakeLimit {
@@ -220,6 +227,7 @@ messages! {
     ClockReport = 77, Gate::Lane(Lane::Control), size_of::<clock::ArchivedClockReport>() + size_of::<clock::ArchivedAged>() * AGED_COUNT_MAX;
     IntakeLimit = 78, Gate::Lane(Lane::Control), size_of::<ArchivedIntakeLimit>();
     FollowerTimes = 79, Gate::Lane(Lane::Control), size_of::<ArchivedFollowerTimes>();
+    CertificateExpired = 91, Gate::Lane(Lane::Control), size_of::<ArchivedCertificateExpired>();
 }
 
 impl Message {
@@ -320,6 +328,10 @@ mod tests {
                     bytes_per_second: 7,
                 }),
                 "0700000000000000 0000000000000000",
+            ),
+            (
+                Message::CertificateExpired(CertificateExpired::default()),
+                "0000000000000000 0000000000000000",
             ),
             (
                 Message::FollowerTimes(FollowerTimes {

@@ -429,6 +429,7 @@ fn need_of_v2(message: &v2::Message) -> Need<'static> {
         | Message::KeepLeader(_)
         | Message::ClockReport(_)
         | Message::IntakeLimit(_)
+        | Message::CertificateExpired(_)
         | Message::FollowerTimes(_)
         | Message::Accept(_)
         | Message::Members(_)

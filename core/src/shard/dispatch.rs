@@ -160,6 +160,11 @@ impl Shard {
                     self.replicas.intake.set_limit(self.cx.now, from, limit);
                 }
             }
+            v2::Message::CertificateExpired(_) => {
+                if let Some(from) = self.peer(connection) {
+                    self.peers.note_expired_certificate(self.cx.now, from);
+                }
+            }
             v2::Message::FollowerTimes(times) => {
                 if let Some(from) = self.peer(connection) {
                     self.cx.stages.on_follower_times(from, *times);

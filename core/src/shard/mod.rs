@@ -175,6 +175,14 @@ impl Shard {
         })
     }
 
+    /// Call it at least once a second while the node's certificate has expired. The shard then hands over its logs.
+    #[doc(hidden)]
+    pub fn on_certificate_expired(&mut self, now: Nanos, effects: &mut Effects) {
+        if self.is_open() {
+            self.enter(now, effects, |it| it.peers().report_expired_certificate());
+        }
+    }
+
     /// Stops this shard from handing logs to other nodes for balance.
     #[doc(hidden)]
     pub fn disable_balancing(&mut self) {

@@ -1,5 +1,5 @@
 //! Ends the connections of certificates that are revoked, have expired or have lost their CA, together with
-//! their waiting requests.
+//! their waiting requests. Tells the shard when the node's own certificate has expired.
 //!
 //! They end without a refusal. The other end may have a new certificate by now, and its next handshake tells.
 
@@ -51,6 +51,10 @@ impl EventLoop {
         let has_ended = |it: Certificate| it.has_lapsed(date) || self.security.has_lost_ca(&it);
         for id in self.connections.certified(has_ended) {
             self.end_connection(now, id);
+        }
+        let own = self.security.expiries().map(|it| it.own.at);
+        if own.is_some_and(|it| date.0.cast_signed() > it) {
+            self.shard.on_certificate_expired(now, &mut self.effects);
         }
         // A link does not know its peer's CA, so every link makes a new handshake.
         let count = self.security.ca_removal_count();

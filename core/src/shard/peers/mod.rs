@@ -2,6 +2,7 @@
 //!
 //! A peer's messages count only after its identity is verified and durable here.
 
+mod certificates;
 mod clocks;
 mod cluster;
 mod connections;
@@ -54,6 +55,8 @@ pub(super) struct PeersState {
     cluster: cluster::Knowledge,
     reports: DurabilityReports,
     clock_links: BTreeMap<NodeId, clocks::ClockLink>,
+    /// Until when each report counts, including this node's own.
+    expired_certificates: BTreeMap<NodeId, Nanos>,
     /// The node's other threads should get the readings of the peers' clocks.
     pub(super) has_clock_news: bool,
     events: VecDeque<PeerEvent>,
@@ -76,6 +79,7 @@ impl PeersState {
             reports: DurabilityReports::default(),
             nodes: Vec::new(),
             clock_links: BTreeMap::new(),
+            expired_certificates: BTreeMap::new(),
             has_clock_news: false,
             metadata: Metadata::default(),
             sessions: Sessions::default(),

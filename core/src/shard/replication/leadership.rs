@@ -1,5 +1,5 @@
 //! Leadership transfers: for balance, from a drained, full or overrun node, from one that is cut off from
-//! the archive, on request, and at shutdown.
+//! the archive or whose certificate has expired, on request, and at shutdown.
 
 use super::Replication;
 use super::balance::{LAG_SIZE_MAX, LogView, may_lead};
@@ -53,7 +53,10 @@ impl Replication<'_> {
         };
         let slots = self.replicas.groups.slots();
         let is_cut_off = |node| self.cx.topology.is_cut_off(node);
+        let has_expired = |node| self.peers.has_expired_certificate(now, node);
         let is_tiered = |at: usize| self.replicas.groups[slots[at]].log().tiering.has_been_on();
+        // Such a node leads only the logs for which no other node is fit.
+        let is_unfit = |at, node| has_expired(node) || is_cut_off(node) && is_tiered(at);
         let can_take = |at: usize, peer| {
             let slot = slots[at];
             let group = &self.replicas.groups[slot];
@@ -72,16 +75,15 @@ impl Replication<'_> {
                 }
                 false => self.peers.liveness.has_timely_disk(peer),
             };
-            let lacks_archive = is_cut_off(peer) && is_tiered(at) && !is_leaving;
             is_current
                 && has_fit_disk
-                && !lacks_archive
+                && (is_leaving || !is_unfit(at, peer))
                 && !self.repair.agreement(slot).differs(peer)
         };
         let epoch = self.replicas.quiescence.change_count;
-        let mut handed_over = Vec::new();
-        if is_cut_off(self.cx.config.me) && !is_leaving {
-            let can_take = |at, peer| is_tiered(at) && can_take(at, peer);
+        let (me, mut handed_over) = (self.cx.config.me, Vec::new());
+        if (is_cut_off(me) || has_expired(me)) && !is_leaving {
+            let can_take = |at, peer| is_unfit(at, me) && can_take(at, peer);
             handed_over = (self.replication.balancer).plan_drain(now, logs(), can_take);
         }
         let moves = match is_leaving {

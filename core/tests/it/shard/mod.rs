@@ -7,6 +7,7 @@ mod clocks;
 mod cluster_state;
 mod disk_stall;
 mod divergence;
+mod expired_certificates;
 mod fencing;
 mod first_leaders;
 mod footers;

@@ -3,8 +3,9 @@
 use std::io::Read;
 use std::process::Stdio;
 
-use ringwood_testing::kafka::Raw as Stream;
-use ringwood_testing::{Fleet, Served, eventually, unused_address};
+use kafka_protocol::messages::FetchRequest;
+use ringwood_testing::kafka::{Raw as Stream, fetch};
+use ringwood_testing::{Fleet, Served, eventually, feed, unused_address};
 
 use super::lifecycle::get;
 use super::logins::is_served;
@@ -69,7 +70,7 @@ fn a_revoked_or_expired_certificate_loses_every_port_and_its_successor_does_not(
 #[test]
 fn removing_a_ca_ends_the_connections_of_its_certificates_and_no_others() {
     let (http, kafka) = (unused_address(), unused_address());
-    let mut fleet = secure_fleet(2, "--logs a", "");
+    let mut fleet = secure_fleet(2, "--logs a,t-0", "");
     let ports = format!("--tls-cert certs/n1.crt --http {http} --kafka {kafka}");
     serve(&mut fleet, "n1", &ports);
     fleet.feed("append a", "x\n");
@@ -102,6 +103,8 @@ fn removing_a_ca_ends_the_connections_of_its_certificates_and_no_others() {
     stdout.read_exact(&mut [0]).unwrap();
     let (mut old, mut new) = (connect("leaked"), connect("admin"));
     assert_eq!([served(&mut old), served(&mut new)], [[true; 2]; 2]);
+    let mut consumer = Stream::connect_as(&kafka, &fleet.dir("certs"), "leaked");
+    assert!(is_served(&mut consumer));
     for (name, address) in &fleet.addresses {
         fleet.run(&format!(
             "cert issue --dir new --node {name} --host {address}"
@@ -111,6 +114,9 @@ fn removing_a_ca_ends_the_connections_of_its_certificates_and_no_others() {
     await_reloads(2);
     assert_eq!([served(&mut old), served(&mut new)], [[true; 2]; 2]);
 
+    let request = fetch("t", &[0], 1 << 20).with_min_bytes(1);
+    consumer.send(11, &request.with_max_wait_ms(60_000));
+
     trust(read("new/ca.crt"));
     eventually("the reader ends", || tail.0.try_wait().unwrap().is_some());
     assert_eq!(tail.0.wait().unwrap().code(), Some(8));
@@ -119,7 +125,25 @@ fn removing_a_ca_ends_the_connections_of_its_certificates_and_no_others() {
         [served(&mut old), served(&mut new)],
         [[false; 2], [true; 2]]
     );
-    fleet.feed("append a", "y\n");
+    fleet.feed("append t-0", "secret\n");
+    assert!(consumer.receive::<FetchRequest>(11).is_err());
+}
+
+#[test]
+fn a_node_whose_certificate_has_expired_hands_over_its_logs() {
+    let fleet = secure_fleet(3, "--logs a", "--no-balance");
+    crate::clocks::lead(&fleet, &["a"]);
+    let address = &fleet.addresses["n3"];
+    fleet.run(&format!(
+        "cert issue --force --node n3 --host {address} --valid-for 6s"
+    ));
+    eventually("new clients refuse n3", || {
+        let status = feed(&mut fleet.command("status"), b"");
+        String::from_utf8_lossy(&status.stdout).contains("expired")
+    });
+    fleet.feed("append a", "x\n");
+    issue_node(&fleet, "n3");
+    fleet.await_health();
 }
 
 #[test]

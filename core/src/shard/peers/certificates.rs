@@ -1,0 +1,38 @@
+//! Tracks the nodes whose certificate has expired. Their open links still replicate, but new clients
+//! refuse them, so they hand over their logs.
+
+use super::{Peers, PeersState};
+use crate::frame::Lane;
+use crate::frame::v2::{self, CertificateExpired};
+use crate::id::{Nanos, NodeId};
+
+/// A report counts for this long, unless it is repeated.
+const REPORT_TTL: Nanos = Nanos::from_millis(5_000);
+
+impl PeersState {
+    pub(crate) fn note_expired_certificate(&mut self, now: Nanos, node: NodeId) {
+        self.expired_certificates.retain(|_, until| now < *until);
+        (self.expired_certificates).insert(node, now.after(REPORT_TTL));
+    }
+
+    pub(crate) fn has_expired_certificate(&self, now: Nanos, node: NodeId) -> bool {
+        (self.expired_certificates.get(&node)).is_some_and(|until| now < *until)
+    }
+}
+
+impl Peers<'_> {
+    pub(crate) fn report_expired_certificate(&mut self) {
+        let (now, me) = (self.cx.now, self.cx.config.me);
+        if !self.peers.has_expired_certificate(now, me) {
+            let text =
+                "this node's certificate has expired; leadership goes to nodes that clients accept";
+            self.cx.notice(text.into());
+        }
+        self.peers.note_expired_certificate(now, me);
+        let message = v2::Message::CertificateExpired(CertificateExpired::default());
+        let frame = self.cx.encoder.frame_v2(&message);
+        for peer in (self.peers.nodes.iter()).filter(|it| self.peers.speaks_v5(**it)) {
+            self.cx.send(*peer, Lane::Control, frame.clone());
+        }
+    }
+}
