@@ -128,6 +128,9 @@ pub enum Local {
     Listener(serde_json::Value),
     /// `Option<String>`: why the node cannot use the archive with this location and id.
     ProbeArchive(String, u64),
+    /// `Option<(Claim, bool)>`: the newest claim that the node finds in the archive with this location and id,
+    /// and whether the marker with this number is there. Release 0.1.3 refuses it.
+    FindMarker(String, u64, u64),
     /// `Result<Imported, ImportError>`. A zero byte and the blocks follow the request's JSON.
     Import(Import),
 }

@@ -125,6 +125,15 @@ impl Archive {
         !self.claims.contains(&newest)
             && (newest.number == 0 || self.claims.first() > Some(&newest))
     }
+
+    /// Whether a node must take its store for a copy. It has written a marker there, and each answer has the
+    /// newest claim that another node finds, and whether that node finds the marker. A tie counts as a copy.
+    #[must_use]
+    pub fn is_outvoted(&self, answers: impl Iterator<Item = (Claim, bool)>) -> bool {
+        let votes = answers.filter(|(newest, _)| !self.has_outgrown(*newest));
+        let (same, other): (Vec<_>, Vec<_>) = votes.partition(|(_, has_marker)| *has_marker);
+        other.len() > same.len()
+    }
 }
 
 impl Claim {

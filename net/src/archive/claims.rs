@@ -6,10 +6,12 @@ use std::time::Duration;
 use ringwood_core::catalog::Action;
 use ringwood_core::id::GroupId;
 use ringwood_core::topology::{Archive, Claim, Level};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::health::Subject;
 use super::{Folder, Service};
+use crate::clock;
 
 const PAUSE: Duration = Duration::from_millis(500);
 /// An idle node notices an outage within this time.
@@ -45,9 +47,30 @@ impl Service {
             }
         }
         match self.claimed.get() == Some(folder.id) {
-            true => Ok(()),
+            true => self.check_shared(&folder).await,
             false => Err("this node has not written its claim yet".into()),
         }
+    }
+
+    /// Fails if the other nodes use another store. A recent copy has a valid claim, and a missing mount can
+    /// reveal such a copy.
+    async fn check_shared(&self, folder: &Folder) -> Result<(), String> {
+        let check = || async {
+            let (number, (reply, answer)) = (clock::random_u64(), oneshot::channel());
+            folder.store.put(folder.marker(number), vec![0]).await?;
+            let _ = self.setup.markers.send((number, reply));
+            let is_outvoted = answer.await.unwrap_or(true);
+            // Uploads do not depend on the right to delete.
+            let _ = folder.store.delete(vec![folder.marker(number)]).await;
+            match is_outvoted {
+                false => Ok(()),
+                true => Err(format!(
+                    "the other nodes find another store at {}; check the mounts and links of that path",
+                    folder.location
+                )),
+            }
+        };
+        folder.is_shared.get_or_try_init(check).await.copied()
     }
 
     /// Disputes a foreign claim, unless this cluster is known to be the copy.
@@ -137,6 +160,7 @@ impl Service {
                 archive.location
             ));
         }
+        self.check_shared(&folder).await?;
         if takes_over && folder.has(folder.dispute()).await? {
             folder.store.delete(vec![folder.dispute()]).await?;
         }

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `store` | the interface of a store, and the cluster's folder in it |
 //! | `probe` | checks a store before it is used, and after it has failed |
-//! | `claims` | proves that no copy of the cluster uses that folder; deletes the objects of deleted logs |
+//! | `claims` | proves that no copy of the cluster uses that folder, and that the folder is no copy; deletes the objects of deleted logs |
 //! | `archivers` | runs the archivers and sweepers of the logs that this node leads |
 //! | `leader` | their requests to the store, and the descriptions of those logs |
 //! | `reads`, `cache` | serve fetches of archived records |
@@ -34,7 +34,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::health::Metrics;
 pub use self::leader::Description;
-pub(crate) use self::probe::probe;
+pub(crate) use self::probe::{find_marker, probe};
 pub(crate) use self::store::Folder;
 pub use self::store::{Pending, Store, set_opener};
 use crate::client::ClientBuilder;
@@ -48,6 +48,9 @@ const RETRY_TIME: Duration = Duration::from_secs(3);
 /// whether this node leads the catalog.
 pub(crate) type CatalogCall = (Option<Action>, oneshot::Sender<(Archive, bool)>);
 
+/// Asks the control thread whether the other nodes miss the marker with this number.
+pub(crate) type MarkerCall = (u64, oneshot::Sender<bool>);
+
 /// What the thread is given.
 pub(crate) struct Setup {
     pub(crate) me: NodeId,
@@ -56,6 +59,7 @@ pub(crate) struct Setup {
     pub(crate) shards: Shards,
     pub(crate) topology: watch::Receiver<Arc<Topology>>,
     pub(crate) catalog: mpsc::UnboundedSender<CatalogCall>,
+    pub(crate) markers: mpsc::UnboundedSender<MarkerCall>,
     pub(crate) client: ClientBuilder,
     pub(crate) notices: Notices,
     pub(crate) metrics: Arc<Mutex<Metrics>>,

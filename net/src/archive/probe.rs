@@ -29,24 +29,42 @@ async fn in_time<T>(
     result.unwrap_or_else(|_| Err(format!("{location} did not answer in time")))
 }
 
-/// Checks that this node finds the cluster's folder, and may write, read and delete there. Returns the newest claim.
-pub(crate) async fn probe(location: &str, id: u64, me: NodeId) -> Result<Claim, String> {
-    // A request to a mount that hangs keeps its thread, so probes must not pile up.
-    static RUNNING: Semaphore = Semaphore::const_new(8);
+/// Opens the folder anew for a check.
+async fn inspect<T: 'static>(
+    location: &str,
+    id: u64,
+    check: impl AsyncFnOnce(Folder) -> Result<T, String> + 'static,
+) -> Result<T, String> {
+    // A request to a mount that hangs keeps its thread, so checks must not pile up.
+    static RUNNING: Semaphore = Semaphore::const_new(16);
     let (permit, path) = (RUNNING.try_acquire(), location.to_owned());
     let permit = permit.map_err(|_| format!("{location} does not answer"))?;
-    let probe = tokio::task::spawn_local(async move {
-        let (_permit, folder) = (permit, Folder::open(&path, id, false, RETRY_TIME).await?);
+    let task = tokio::task::spawn_local(async move {
+        let _permit = permit;
+        check(Folder::open(&path, id, false, RETRY_TIME).await?).await
+    });
+    in_time(location, async { task.await.map_err(|it| it.to_string())? }).await
+}
+
+/// Checks that this node finds the cluster's folder, and may write, read and delete there. Returns the newest claim.
+pub(crate) async fn probe(location: &str, id: u64, me: NodeId) -> Result<Claim, String> {
+    let check = async move |folder: Folder| {
         let (newest, _) = folder.claims().await?;
         folder.store.put(folder.probe(me), vec![0]).await?;
         folder.has(folder.probe(me)).await?;
         folder.store.delete(vec![folder.probe(me)]).await?;
         Ok(newest)
-    });
-    in_time(location, async {
-        probe.await.map_err(|it| it.to_string())?
-    })
-    .await
+    };
+    inspect(location, id, check).await
+}
+
+/// The newest claim, and whether another node's marker is there. `None` if this node cannot tell.
+pub(crate) async fn find_marker(location: &str, id: u64, number: u64) -> Option<(Claim, bool)> {
+    let check = async move |folder: Folder| {
+        let has_marker = folder.has(folder.marker(number)).await?;
+        Ok((folder.claims().await?.0, has_marker))
+    };
+    inspect(location, id, check).await.ok()
 }
 
 impl Folder {

@@ -48,6 +48,8 @@ pub(crate) struct Folder {
     pub(super) location: String,
     pub(super) id: u64,
     pub(super) store: Box<dyn Store>,
+    /// Set once the other nodes are known to use this store, and not another under the same name.
+    pub(super) is_shared: tokio::sync::OnceCell<()>,
 }
 
 impl Folder {
@@ -64,6 +66,7 @@ impl Folder {
             store: open(location.into(), creates, retry_time).await?,
             location: location.into(),
             id,
+            is_shared: <_>::default(),
         })
     }
 
@@ -95,6 +98,11 @@ impl Folder {
     /// While this object exists, no copy of the cluster deletes records.
     pub(super) fn dispute(&self) -> String {
         self.path("claims/disputed")
+    }
+
+    /// A short-lived object. Its name is new each time, so no node has cached its absence.
+    pub(super) fn marker(&self, number: u64) -> String {
+        self.path(format_args!("marker-{number:016x}"))
     }
 
     /// A read is cheaper than a listing, and does not lag.

@@ -1,5 +1,6 @@
 //! Starts the thread of tiered storage, lets it use the catalog, and reports this node's use of the archive.
 
+use std::cell::Cell;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -8,12 +9,12 @@ use std::time::Duration;
 use ringwood_core::catalog::Action;
 use ringwood_core::catalog::call::Local;
 use ringwood_core::frame::sum::crc32c;
-use ringwood_core::topology::{Archive, Level};
+use ringwood_core::topology::{Archive, Claim, Level};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::{Control, TIMEOUT};
-use crate::archive::{self, Setup};
+use crate::archive::{self, MarkerCall, Setup};
 use crate::client::loopback;
 use crate::clock;
 use crate::threading::{TaskThread, lock};
@@ -22,6 +23,8 @@ const REPORT_PAUSE: Duration = Duration::from_millis(100);
 /// While the store fails, the pause between its probes doubles from the first to the second.
 const PROBE_PAUSE_MIN: Duration = Duration::from_secs(1);
 const PROBE_PAUSE_MAX: Duration = Duration::from_secs(32);
+/// The nodes that are asked whether they find a marker.
+const WITNESS_COUNT_MAX: usize = 6;
 
 /// See [`ArchiveUse::home`](ringwood_core::topology::ArchiveUse::home). No tool copies an inode's number or birth time.
 fn home_of(dir: &Path, address: &str) -> std::io::Result<u32> {
@@ -57,13 +60,37 @@ impl Control {
                 Err(_) => sleep(TIMEOUT).await,
             }
         };
+        let ((markers, calls), has_copy) = (mpsc::unbounded_channel(), Cell::new(false));
         tokio::join!(
-            self.serve_archive_thread(home),
-            self.report_archive_use(home)
+            self.serve_archive_thread(home, markers),
+            self.search_for_markers(calls, &has_copy),
+            self.report_archive_use(home, &has_copy)
         );
     }
 
-    async fn serve_archive_thread(&self, home: u32) {
+    /// Asks a few nodes for each marker, and keeps the latest result in `has_copy`.
+    async fn search_for_markers(
+        &self,
+        mut calls: mpsc::UnboundedReceiver<MarkerCall>,
+        has_copy: &Cell<bool>,
+    ) {
+        while let Some((number, reply)) = calls.recv().await {
+            let Some(archive) = self.published().archive.clone() else {
+                continue;
+            };
+            let (mut nodes, _) = self.alive_and_suspect();
+            nodes.retain(|it| *it != self.me());
+            // Different nodes ask different others.
+            nodes.sort_by_key(|it| it.0.wrapping_sub(self.me().0));
+            nodes.truncate(WITNESS_COUNT_MAX);
+            let request = Local::FindMarker(archive.location.clone(), archive.id, number);
+            let answers = self.ask_all::<Option<(Claim, bool)>>(nodes, request).await;
+            has_copy.set(archive.is_outvoted(answers.into_values().filter_map(|it| it.ok()?.1)));
+            let _ = reply.send(has_copy.get());
+        }
+    }
+
+    async fn serve_archive_thread(&self, home: u32, markers: mpsc::UnboundedSender<MarkerCall>) {
         let (catalog, mut calls) = mpsc::unbounded_channel();
         let _thread = loop {
             let setup = Setup {
@@ -72,6 +99,7 @@ impl Control {
                 shards: self.setup.shards.clone(),
                 topology: self.shared.published.subscribe(),
                 catalog: catalog.clone(),
+                markers: markers.clone(),
                 client: loopback::own_client(self.setup.listening, &self.setup.security),
                 notices: self.setup.notices.clone(),
                 metrics: Arc::clone(&self.shared.archive_metrics),
@@ -104,7 +132,7 @@ impl Control {
         }
     }
 
-    async fn report_archive_use(&self, home: u32) {
+    async fn report_archive_use(&self, home: u32, has_copy: &Cell<bool>) {
         let (node, mut pause, mut due) = (self.me(), PROBE_PAUSE_MIN, Instant::now());
         loop {
             sleep(REPORT_PAUSE).await;
@@ -120,7 +148,7 @@ impl Control {
             if !is_cut_off && !lock(&self.shared.archive_metrics).is_failing {
                 (pause, due) = (PROBE_PAUSE_MIN, Instant::now());
             } else if Instant::now() >= due && archive.confirms(node, home) {
-                is_cut_off = self.is_cut_off(archive).await;
+                is_cut_off = has_copy.get() || self.is_cut_off(archive).await;
                 (pause, due) = (PROBE_PAUSE_MAX.min(2 * pause), Instant::now() + pause);
             }
             let needs_report = |it: &Archive| it.needs_report(node, home, is_cut_off);

@@ -318,6 +318,9 @@ impl Control {
                     &archive::probe(&location, id, self.me()).await.err(),
                 ));
             }
+            Local::FindMarker(location, id, number) => {
+                return Ok(encode(&archive::find_marker(&location, id, number).await));
+            }
             Local::Import(request) => {
                 let (reply, answer) = oneshot::channel();
                 let command = Command::Import(request, data.slice(data.len().min(1)..), reply);

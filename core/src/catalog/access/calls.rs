@@ -131,6 +131,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             | Local::AwaitRevision(_)
             | Local::EnableCatalog
             | Local::ProbeArchive(..)
+            | Local::FindMarker(..)
             | Local::MarkLevel(_)
             | Local::LatestLevel
             | Local::BalanceLeaders,

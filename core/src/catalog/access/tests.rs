@@ -399,6 +399,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("snapshot"), ADMINS),
         (json!("latest_level"), "node"),
         (json!({"probe_archive": ["/a", 1]}), "node"),
+        (json!({"find_marker": ["/a", 1, 2]}), "node"),
         (
             json!({"import": {"group": 1, "source": 1, "first": 0, "start": 0, "fence": 0}}),
             ADMINS,

@@ -38,3 +38,19 @@ fn only_a_cluster_with_a_node_in_its_old_home_may_claim_the_archive() {
     cluster.change(Change::TakeOverArchive).unwrap();
     assert_eq!(start(cluster, [21, 22, 23]), 3);
 }
+
+#[test]
+fn a_store_is_a_copy_unless_most_nodes_with_a_current_store_share_it() {
+    use crate::topology::{Archive, Claim};
+    let [old, current] = [1, 2].map(|number| Claim { number, random: 0 });
+    let archive = Archive {
+        claims: vec![current],
+        ..Archive::default()
+    };
+    let (same, other, outdated) = ((current, true), (current, false), (old, false));
+    let cases: [&[_]; 5] = [&[], &[same, other], &[outdated], &[other], &[other, other]];
+    assert_eq!(
+        cases.map(|it| archive.is_outvoted(it.iter().copied())),
+        [false, false, false, true, true]
+    );
+}

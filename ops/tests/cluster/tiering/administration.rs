@@ -135,7 +135,7 @@ fn no_copy_of_a_cluster_deletes_while_the_owner_of_the_archive_is_in_doubt() {
 }
 
 #[test]
-fn a_node_without_the_archive_hands_over_its_tiered_logs() {
+fn a_node_that_finds_a_copy_of_the_archive_or_none_hands_over_its_tiered_logs() {
     let mut fleet = Fleet::init(3, "--logs a --shards 1");
     let [shared, private, empty] = ["shared", "private", "empty"].map(|it| fleet.dir(it));
     // Each node has its own working directory, and so its own view of this path.
@@ -166,10 +166,19 @@ fn a_node_without_the_archive_hands_over_its_tiered_logs() {
         &format!("cluster set --archive {location}"),
         "finds another store",
     );
-    point(&link, &empty);
     archive_line(&fleet, "2");
-    assert_ne!(fleet.json("log describe a")["leader"], leader);
-    assert_eq!(fleet.run("read a"), "1\n2\n");
+    assert_eq!([&private, &shared].map(|it| objects(it, ".").len()), [1, 2]);
+    point(&link, &shared);
+    fleet.await_health();
+
+    let next = fleet.json("log describe a")["leader"].clone();
+    point(
+        &fleet.dir(&format!("view-{}/archive", next.as_str().unwrap())),
+        &empty,
+    );
+    archive_line(&fleet, "3");
+    assert_ne!(fleet.json("log describe a")["leader"], next);
+    assert_eq!(fleet.run("read a"), "1\n2\n3\n");
     assert_eq!(objects(&empty, "."), [""; 0]);
 }
 
