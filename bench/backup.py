@@ -14,18 +14,29 @@ from pathlib import Path
 
 RECORD_SIZE = 1024
 RECORD_COUNT = 1_000_000
-ROUND_COUNT = 5
+ROUND_COUNT = 3
+ROUND_SECONDS = 10
 PORT = 17601
 
 
-def measure(command: list[str]) -> tuple[float, float]:
-    """Returns the command's rate in MB of records per second, and its peak resident MiB."""
+def run(command: list[str]) -> tuple[float, float]:
+    """Returns the command's seconds, and its peak resident MiB."""
     started = time.monotonic()
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     _, status, usage = os.wait4(process.pid, 0)
     if status != 0:
         sys.exit(f"failed: {' '.join(command)}")
-    return RECORD_SIZE * RECORD_COUNT / 1e6 / (time.monotonic() - started), usage.ru_maxrss / 1024
+    return time.monotonic() - started, usage.ru_maxrss / 1024
+
+
+def measure(command: list[str], output: Path | None) -> tuple[float, float]:
+    """Repeats a command for at least a round. Returns its rate in MB of records per second, and its peak MiB."""
+    runs: list[tuple[float, float]] = []
+    while (seconds := sum(it[0] for it in runs)) < ROUND_SECONDS:
+        if output and output.exists():
+            shutil.rmtree(output)
+        runs.append(run(command))
+    return len(runs) * RECORD_SIZE * RECORD_COUNT / 1e6 / seconds, max(it[1] for it in runs)
 
 
 def compare(binary: str, home: Path) -> None:
@@ -37,12 +48,9 @@ def compare(binary: str, home: Path) -> None:
         "verify": [binary, "backup", "verify", str(location)],
         "restore": [binary, "backup", "restore", str(location), str(restored), *node],
     }
-    measure([binary, "append", "log-0", "--count", str(RECORD_COUNT), "--size", str(RECORD_SIZE)])
-    rounds = []
-    for _ in range(ROUND_COUNT):
-        rounds.append({name: measure(command) for name, command in commands.items()})
-        shutil.rmtree(location)
-        shutil.rmtree(restored)
+    outputs = {"create": location, "restore": restored}
+    run([binary, "append", "log-0", "--count", str(RECORD_COUNT), "--size", str(RECORD_SIZE)])
+    rounds = [{name: measure(command, outputs.get(name)) for name, command in commands.items()} for _ in range(ROUND_COUNT)]
     for name in commands:
         rate = statistics.median(it[name][0] for it in rounds)
         low, *_, high = ratios = sorted(it[name][0] / it["read"][0] for it in rounds)

@@ -22,6 +22,7 @@ BUCKET = f"http://{HOST}:{PORT + 23}/bucket"
 CURL = "curl -sf --aws-sigv4 aws:amz:us-east-1:s3 -u id:secret -H x-amz-content-sha256:UNSIGNED-PAYLOAD"
 RECORD_COUNT = 2_400_000
 ROUND_COUNT = 3
+ROUND_SECONDS = 10
 
 
 def until(condition: Callable[[], bool]) -> None:
@@ -33,9 +34,12 @@ def until(condition: Callable[[], bool]) -> None:
 
 
 def seconds(command: str) -> float:
-    started = time.monotonic()
-    subprocess.run(command.split(), stdout=subprocess.DEVNULL, check=True)
-    return time.monotonic() - started
+    """The mean duration of a command, which is repeated for at least a round."""
+    started, count = time.monotonic(), 0
+    while time.monotonic() - started < ROUND_SECONDS:
+        subprocess.run(command.split(), stdout=subprocess.DEVNULL, check=True)
+        count += 1
+    return (time.monotonic() - started) / count
 
 
 def report(name: str, values: list[float]) -> None:
@@ -84,7 +88,7 @@ class Cluster:
     def appends(self, flags: str) -> tuple[float, float]:
         """The rate and the p99 of appends to a new log."""
         self.run(f"log create load {flags} --wait")
-        it = self.json("bench --log load --closed --concurrency 1024 --warmup 1s --duration 10s")
+        it = self.json(f"bench --log load --closed --concurrency 1024 --warmup 1s --duration {ROUND_SECONDS}s")
         self.run("log delete load -y")
         time.sleep(1)
         return it["acked"], it["p99_us"]
