@@ -55,7 +55,7 @@ impl Replication<'_> {
         let is_cut_off = |node| self.cx.topology.is_cut_off(node);
         let has_expired = |node| self.peers.has_expired_certificate(now, node);
         let is_tiered = |at: usize| self.replicas.groups[slots[at]].log().tiering.has_been_on();
-        // Such a node leads only the logs for which no other node is fit.
+        // A node that is unfit for a log leads that log only if no fit node can take it.
         let is_unfit = |at, node| has_expired(node) || is_cut_off(node) && is_tiered(at);
         let can_take = |at: usize, peer| {
             let slot = slots[at];
