@@ -29,7 +29,7 @@ async fn in_time<T>(
     result.unwrap_or_else(|_| Err(format!("{location} did not answer in time")))
 }
 
-/// Opens the folder anew for a check.
+/// Reopens the folder and runs a check on it, with a timeout.
 async fn inspect<T: 'static>(
     location: &str,
     id: u64,
