@@ -76,8 +76,10 @@ impl Level {
     pub const V3: Self = Self(3);
     /// Release 0.1.4: the cluster's identity, exact grants and revoked certificates.
     pub const V4: Self = Self(4);
+    /// Release 0.1.5: segments that name ranges in shared journal files.
+    pub const V5: Self = Self(5);
     /// The highest level that this release supports.
-    pub const LATEST: Self = Self::V4;
+    pub const LATEST: Self = Self::V5;
 }
 
 /// Release 0.1.1 stores a flag. It cannot parse a number, so it never uses a state of a higher level.
@@ -548,6 +550,13 @@ impl Topology {
     #[must_use]
     pub fn has_leader_epochs(&self) -> bool {
         self.level >= Level::V3
+    }
+
+    /// Whether a segment may name ranges in journal files that any number of logs share.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_extents(&self) -> bool {
+        self.level >= Level::V5
     }
 
     /// Whether the cluster is restored, and its first catalog entry has yet to decide the new epoch.

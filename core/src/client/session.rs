@@ -179,7 +179,7 @@ impl Session {
     }
 
     pub(super) fn enable_v2(&mut self) {
-        self.version_max = v2::VERSION_5;
+        self.version_max = v2::VERSION_6;
     }
 
     pub(super) fn settings(&self) -> &BTreeMap<NodeId, Settings> {

@@ -41,6 +41,9 @@ pub(crate) const VERSION_3: u8 = 3;
 pub(crate) const VERSION_4: u8 = 4;
 /// The same from a node that supports feature level 4, or from a client that reads [`ClusterState`].
 pub const VERSION_5: u8 = 5;
+/// The same from a node or a client that supports feature level 5.
+#[doc(hidden)]
+pub const VERSION_6: u8 = 6;
 
 /// Errors name a version 1 kind. A damaged version 2 frame is reported as a damaged handshake.
 pub(super) const REPORTED_KIND: Kind = Kind::Hello;

@@ -127,7 +127,7 @@ impl Shard {
         shape: Shape,
         read: &mut Read<'_>,
     ) -> Result<Self, OpenError> {
-        Self::open_with(now, config, founding, topology, v2::VERSION_5, shape, read)
+        Self::open_with(now, config, founding, topology, v2::VERSION_6, shape, read)
     }
 
     fn open_with(

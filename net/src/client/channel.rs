@@ -49,7 +49,7 @@ impl Channel {
         tls: Option<Tls>,
     ) -> io::Result<Self> {
         let mut connection =
-            Connection::dial(address, cluster, tls, v2::VERSION_5, Duration::MAX).await?;
+            Connection::dial(address, cluster, tls, v2::VERSION_6, Duration::MAX).await?;
         let node = connection.receive(|message, _| match message {
             Message::Welcome(welcome) => Some(NodeId(welcome.node.to_native())),
             _ => None,

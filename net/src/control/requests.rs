@@ -9,7 +9,7 @@ use bytes::Bytes;
 use ringwood_core::catalog::access::{Need, Principal, Resource, Right, UserReply};
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Operation, OperationState, Overview, Refusal};
-use ringwood_core::frame::v2::{CALL_REPLY_SIZE_MAX, Call, CallReply, Message, VERSION_5};
+use ringwood_core::frame::v2::{CALL_REPLY_SIZE_MAX, Call, CallReply, Message, VERSION_5, VERSION_6};
 use ringwood_core::lease::{LeaseInfo, Until};
 use ringwood_core::topology::{CATALOG, Level};
 use serde::Serialize;
@@ -74,14 +74,21 @@ impl Control {
                 ..
             }
         );
+        let too_old = |release| {
+            let reason = "the joining node runs an older release than the cluster";
+            let fix = format!("install {release} or later on it");
+            Err(Refusal::new(Check::NotUpgraded, reason, fix).into())
+        };
+        let level = self.catalog().topology().level;
+        // It would write a directory that no release opens.
+        if is_join && level >= Level::V5 && caller.greeting.version < VERSION_6 {
+            return too_old("0.1.5");
+        }
         let Some((id, guard @ None)) = request.as_write() else {
             return self.dispatch(caller, sender, request, data).await;
         };
-        if is_join && self.catalog().topology().level >= Level::V2 {
-            let reason = "the joining node runs an older release than the cluster";
-            return Err(
-                Refusal::new(Check::NotUpgraded, reason, "install 0.1.2 or later on it").into(),
-            );
+        if is_join && level >= Level::V2 {
+            return too_old("0.1.2");
         }
         let origin = caller.origin(*id);
         *guard = Some(self.stamps.borrow().guard(clock::now(), origin));

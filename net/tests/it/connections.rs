@@ -103,7 +103,7 @@ fn invalid_connections_are_refused_while_clients_are_served() {
     unknown_peer.send(&Hello {
         node: 77,
         lane: Lane::Data.code(),
-        version_max: 5,
+        version_max: v2::VERSION_6,
         ..hello()
     });
     unknown_peer.send_bytes(&expect(1).frame(ClusterTag::UNKNOWN));
@@ -299,7 +299,7 @@ fn as_peer(endpoint: &str, dir: &Path, identity: &Identity, lane: Lane) -> Wire 
         life: pins.life(),
         starts: vec![pins.starts[0].number],
         lane: lane.code(),
-        version_max: 5,
+        version_max: v2::VERSION_6,
         ..hello()
     });
     let (tag, node) = (ClusterTag::of(identity.cluster), identity.voters[0].id.0);

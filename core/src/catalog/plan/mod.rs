@@ -516,7 +516,7 @@ impl Planner<'_> {
                 "run the new release on every node first",
             ));
         }
-        self.step("mark every data directory as format 6");
+        self.step("mark every data directory as format 7");
         if !topology.has_catalog() {
             self.step("start the catalog");
         }
@@ -526,7 +526,7 @@ impl Planner<'_> {
         ));
         self.plan
             .warnings
-            .push("releases before 0.1.4 cannot open the data directories afterwards".into());
+            .push("releases before 0.1.5 cannot open the data directories afterwards".into());
         Ok(topology.has_catalog().then_some(Edit::SetLevel { level }))
     }
 }

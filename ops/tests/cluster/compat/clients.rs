@@ -70,6 +70,18 @@ const VERBS_OF_0_1_3: &[Verb] = &[
     ("consumer list", 0, r#""groups":[]"#),
 ];
 
+const VERBS_OF_0_1_4: &[Verb] = &[
+    ("cluster set --heal-after 1h", 0, r#""state":"done""#),
+    ("cluster show", 0, r#""heal_after":"1h""#),
+    (
+        "user grant bob describe --topics t --exact",
+        0,
+        r#""state":"done""#,
+    ),
+    ("user list", 0, r#""right":"describe""#),
+    ("cert list", 0, r#""certificates":[]"#),
+];
+
 /// Runs the client verbs of one binary against three nodes of another. Returns the documents that
 /// `verbs` print.
 fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> Vec<Value> {
@@ -187,6 +199,12 @@ fn the_0_1_2_client_and_nodes_work_with_new_ones() {
 #[test]
 fn the_0_1_3_client_and_nodes_work_with_new_ones() {
     work_both_ways("0.1.3", &[VERBS_OF_0_1_1, VERBS_OF_0_1_3].concat());
+}
+
+#[test]
+fn the_0_1_4_client_and_nodes_work_with_new_ones() {
+    let verbs = [VERBS_OF_0_1_1, VERBS_OF_0_1_3, VERBS_OF_0_1_4];
+    work_both_ways("0.1.4", &verbs.concat());
 }
 
 fn work_both_ways(version: &str, verbs: &[Verb]) {

@@ -257,7 +257,7 @@ async fn linked_segments_and_packs_of_0_1_1_open_whole() {
 }
 
 /// A checksum of every file below `dir`.
-fn contents(dir: &Path) -> BTreeMap<PathBuf, u32> {
+pub(super) fn contents(dir: &Path) -> BTreeMap<PathBuf, u32> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -287,8 +287,8 @@ fn both_releases_refuse_a_new_or_upgraded_directory_and_change_nothing() {
         drop(served);
         let before = contents(dir);
         for (old, cause) in [
-            (first, "format 6 is not known to this version"),
-            (second, "format 6 was written by a newer release"),
+            (first, "format 7 is not known to this version"),
+            (second, "format 7 was written by a newer release"),
         ] {
             for verb in ["serve", "unpin --node n1"] {
                 let mut refused = command("timeout", "60");

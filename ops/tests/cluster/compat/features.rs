@@ -21,6 +21,11 @@ fn compacted_logs_open_transactions_and_backups_pass_between_0_1_3_and_this_rele
     pass_both_ways("0.1.3");
 }
 
+#[test]
+fn compacted_logs_open_transactions_and_backups_pass_between_0_1_4_and_this_release() {
+    pass_both_ways("0.1.4");
+}
+
 fn pass_both_ways(version: &str) {
     let Some(old) = &release(version) else { return };
     let (mut fleet, broker) = (

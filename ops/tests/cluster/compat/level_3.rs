@@ -1,4 +1,4 @@
-//! Tiered logs, large records, ACLs, KIP-848 groups and their backups, between release 0.1.3 and this one.
+//! Tiered logs, large records, ACLs, KIP-848 groups and their backups, between a release and this one.
 
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::ConsumerGroupHeartbeatRequest;
@@ -114,7 +114,16 @@ impl Node {
 
 #[test]
 fn what_0_1_3_stores_outlasts_an_update_a_rollback_the_upgrade_and_a_restore() {
-    let Some(old) = &release("0.1.3") else { return };
+    update_roll_back_upgrade_and_restore("0.1.3");
+}
+
+#[test]
+fn what_0_1_4_stores_outlasts_an_update_a_rollback_the_upgrade_and_a_restore() {
+    update_roll_back_upgrade_and_restore("0.1.4");
+}
+
+fn update_roll_back_upgrade_and_restore(version: &str) {
+    let Some(old) = &release(version) else { return };
     let fleet = Fleet::init_with(old, 1, "--logs t-0 --shards 1");
     let [archive, backup] = ["archive", "backup"].map(|it| fleet.dir(it).display().to_string());
     fleet.run("cert init");

@@ -167,7 +167,7 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
     );
     let refused = feed(join.arg(home.path().join("n4")), b"");
     assert!(
-        refused.status.code() == Some(5) && stderr(&refused).contains("0.1.2"),
+        refused.status.code() == Some(5) && stderr(&refused).contains("0.1.5"),
         "{refused:?}"
     );
 
@@ -188,7 +188,7 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
     eventually("the old node is refused", || {
         fs::read_to_string(&log)
             .unwrap()
-            .contains("speaks wire version 5")
+            .contains("speaks wire version 6")
     });
     drop(stale);
     served.push(nodes.serve(current(), 2, "--spin never"));
@@ -202,7 +202,7 @@ fn a_node_can_go_back_to_0_1_2_after_a_refused_upgrade() {
     let mut fleet = Fleet::start_with(&old, 3, "--shards 1");
     fleet.await_health();
     let warning = stderr(&feed(&mut fleet.command("cluster upgrade"), b"")).to_string();
-    assert!(warning.contains("level stays below 4"), "{warning}");
+    assert!(warning.contains("level stays below 5"), "{warning}");
     fleet.kill("n1");
     fleet.serve("n1", "");
     fleet.await_health();
@@ -217,12 +217,21 @@ fn a_node_can_go_back_to_0_1_2_after_a_refused_upgrade() {
 
 #[test]
 fn a_0_1_3_cluster_rolls_back_and_upgrades_under_load() {
-    let Some(old) = &release("0.1.3") else { return };
+    roll_back_and_upgrade("0.1.3", Level::V3);
+}
+
+#[test]
+fn a_0_1_4_cluster_rolls_back_and_upgrades_under_load() {
+    roll_back_and_upgrade("0.1.4", Level::V4);
+}
+
+fn roll_back_and_upgrade(version: &str, level: Level) {
+    let Some(old) = &release(version) else { return };
     let home = tempdir();
     let nodes = &Nodes::init(old, home.path(), 3, "--logs a,b --shards 2");
     let mut served = nodes.serve_all(old, "--spin never");
     let new = current();
     let restarts = [(0, new), (0, old), (0, new), (1, new), (2, new)];
-    roll(nodes, &mut served, (old, Level::V3), &restarts, || {});
+    roll(nodes, &mut served, (old, level), &restarts, || {});
     stop_and_verify(nodes, served);
 }

@@ -1,0 +1,109 @@
+//! Feature level 5: when a cluster reaches it, and what release 0.1.4 can do from then on.
+
+use std::fs::{self, File};
+
+use ringwood_testing::{
+    Fleet, command, current, eventually, feed, skip_journal_fill, start, stderr, succeed,
+    unused_address,
+};
+
+use super::data::contents;
+use super::release;
+
+fn level(fleet: &Fleet) -> u64 {
+    fleet.json("cluster show")["level"].as_u64().unwrap()
+}
+
+/// Stops the node, and starts it with this binary.
+fn restart(fleet: &mut Fleet, name: &str, binary: &str) {
+    fleet.kill(name);
+    fleet.binary = binary.into();
+    fleet.serve(name, "");
+    fleet.binary = current().into();
+    fleet.await_health();
+}
+
+/// Kills the node.
+fn assert_refuses_directory(fleet: &mut Fleet, name: &str, old: &str) {
+    fleet.kill(name);
+    let dir = fleet.dir(name);
+    let before = contents(&dir);
+    let output = feed(command("timeout", "60").args([old, "serve"]).arg(&dir), b"");
+    assert!(
+        output.status.code() == Some(5)
+            && stderr(&output).contains("format 7 was written by a newer release"),
+        "{output:?}"
+    );
+    assert_eq!(contents(&dir), before);
+}
+
+#[test]
+fn a_new_cluster_starts_at_level_5_and_serves_0_1_4_only_as_a_client() {
+    let Some(old) = release("0.1.4") else { return };
+    let mut fleet = Fleet::init_with(current(), 1, "--logs a --shards 1");
+    fleet.serve("n1", "");
+    fleet.await_health();
+    assert_eq!(level(&fleet), 5);
+
+    fleet.binary = old.clone();
+    let (address, member) = (unused_address(), &fleet.addresses["n1"]);
+    let join = format!("init n2 --node n2 --address {address} --join {member}");
+    fleet.fails(5, &join, "install 0.1.5 or later");
+    assert!(!fleet.run("member list").contains("n2"));
+    fleet.feed("append a", "kept\n");
+    fleet.run("backup create first");
+    fleet.fails(5, "backup create first", "written by a newer release");
+
+    fleet.binary = current().into();
+    fleet.run(&join);
+    let backup = fleet.dir("first").display().to_string();
+    let mut restored = Fleet::restore(&backup, &[unused_address()], "");
+    restored.serve("n1", "");
+    restored.await_records("a", "kept\n");
+    assert_eq!(level(&restored), 5);
+    assert_refuses_directory(&mut fleet, "n1", &old);
+}
+
+#[test]
+fn the_upgrade_waits_for_the_last_0_1_4_node_and_then_shuts_that_release_out() {
+    let Some(old) = release("0.1.4") else { return };
+    let mut fleet = Fleet::start_with(&old, 3, "--logs a --shards 1");
+    fleet.await_health();
+    for name in ["n1", "n2"] {
+        restart(&mut fleet, name, current());
+    }
+    // An old node would answer that there is nothing to change.
+    let new_node = fleet.addresses["n1"].clone();
+    let mut upgrade = command(current(), "cluster upgrade --endpoints");
+    let refused = feed(upgrade.arg(&new_node), b"");
+    assert!(
+        stderr(&refused).contains("n3 is down, or runs an older release")
+            || stderr(&refused).contains("level stays below 5"),
+        "{refused:?}"
+    );
+    assert_eq!(level(&fleet), 4);
+    for (name, binary) in [("n1", &*old), ("n1", current())] {
+        restart(&mut fleet, name, binary);
+    }
+
+    // This copy has a member's identity, and the old format.
+    fleet.kill("n3");
+    let [dir, copy, log] = ["n3", "copy", "copy.log"].map(|it| fleet.dir(it));
+    succeed(command("cp", "-a").args([&dir, &copy]), "");
+    fleet.serve("n3", "");
+    fleet.await_health();
+    assert_eq!(level(&fleet), 4);
+    fleet.run("cluster upgrade --timeout 60s");
+    assert_eq!(level(&fleet), 5);
+    assert_refuses_directory(&mut fleet, "n3", &old);
+
+    skip_journal_fill(&copy);
+    let mut serve = command(&old, "serve --spin never");
+    let stale = start(serve.arg(copy).stderr(File::create(&log).unwrap()));
+    eventually("the old node is refused", || {
+        (fs::read_to_string(&log).unwrap()).contains("speaks wire version 6")
+    });
+    drop(stale);
+    fleet.serve("n3", "");
+    fleet.await_health();
+}
