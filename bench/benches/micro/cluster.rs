@@ -19,8 +19,10 @@ use ringwood_core::limits::FRAME_ALIGN;
 use ringwood_core::log::pins::PINS_FILE_SIZE;
 use ringwood_core::placement::Placement;
 use ringwood_core::shard::{
-    Config, Effect, Effects, Input, LogName, Shape, Shard, Source, Voter, WIRE_VERSION,
+    Config, Effect, Effects, Event, Input, LogName, Request, Setup, Shape, Shard, Source, Voter,
+    WIRE_VERSION,
 };
+use ringwood_core::topology::Topology;
 
 use crate::frame::{APPEND, chunks, write_append};
 use crate::payload;
@@ -117,12 +119,25 @@ impl Node {
             _ => Ok(Bytes::from(vec![0; size])),
         };
         let (config, shape) = (config(node, log_count), Shape::STANDARD);
-        let shard = Shard::open_placed(Nanos(0), config, &Placement::SINGLE, shape, &mut zeros);
-        let mut shard = shard.expect("a new node opens on an empty disk");
-        shard.disable_balancing();
-        shard.defer_upkeep();
+        let placement = &Placement::SINGLE;
+        let topology = Topology::fixed(&config.voters, &config.logs, placement).into();
+        // One node leads all logs, and there are no files to link.
+        let setup = Setup {
+            balances_leaders: false,
+            link_share: None,
+            ..Setup::default()
+        };
+        let shard = Shard::open_in(
+            Nanos(0),
+            config,
+            placement,
+            topology,
+            shape,
+            setup,
+            &mut zeros,
+        );
         Self {
-            shard,
+            shard: shard.expect("a new node opens on an empty disk"),
             effects: Effects::default(),
             completions: Vec::new(),
             received: Vec::new(),
@@ -167,7 +182,9 @@ impl Node {
                     Received::V1(frame) => {
                         shard.step(now, Input::Frame { connection, frame }, effects)
                     }
-                    Received::V2(message) => shard.step_v2(now, connection, message, effects),
+                    Received::V2(message) => {
+                        shard.step_event(now, Event::Message(connection, message), effects)
+                    }
                 }
             }
             stream.take_released().for_each(drop);
@@ -260,6 +277,17 @@ impl Cluster {
             false => node.turn(self.now),
         }
         node.spent += started.elapsed();
+        while let Some(request) = node.shard.take_request() {
+            match request {
+                Request::Report(_) | Request::Clocks(_) | Request::Leadership(..) => {}
+                Request::Expand(..)
+                | Request::ColdRead(_)
+                | Request::Imported(_)
+                | Request::Redial(..)
+                | Request::Refused(..)
+                | Request::Exclude(_) => panic!("unexpected request of appends: {request:?}"),
+            }
+        }
         let mut sends: BTreeMap<_, (Packer, Vec<Bytes>)> = BTreeMap::new();
         for effect in node.effects.list.drain(..) {
             node.completions.push(match effect {

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::Shard;
 use crate::frame::sum::crc32c;
-use crate::id::{ClusterId, GroupId, Incarnation, NodeId, ShardId};
+use crate::frame::v2;
+use crate::id::{ClusterId, GroupId, Incarnation, Nanos, NodeId, ShardId};
 use crate::topology::{LogName, Retention, Voter};
 
 /// The configuration of a shard, fixed at startup.
@@ -33,6 +35,39 @@ pub struct Config {
     pub version: String,
     /// The sync method, for `status`.
     pub storage: String,
+}
+
+/// How a shard runs. The default is what a node uses.
+#[derive(Clone, Copy, Debug)]
+pub struct Setup {
+    /// The newest wire version that the shard speaks.
+    pub wire_version: u8,
+    /// Without short turns, every turn leaves nothing to do before the deadline.
+    pub has_short_turns: bool,
+    /// Whether the shard hands logs to other nodes for balance.
+    pub balances_leaders: bool,
+    /// The election timeout stays within these bounds, whatever is measured.
+    pub election_timeouts: (Nanos, Nanos),
+    /// The read lease that the shard grants and uses; 0 for none. If the previous process granted longer
+    /// ones, the host must have waited for those to end.
+    pub read_lease: Nanos,
+    /// A journal file is linked to segments, not copied, if one log or a few have this percentage of its
+    /// bytes. The host must then ask [`link_of`](super::Query::link_of) about every segment write.
+    pub link_share: Option<u64>,
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        Self {
+            wire_version: v2::VERSION_6,
+            has_short_turns: true,
+            balances_leaders: true,
+            election_timeouts: Shard::ELECTION_TIMEOUTS,
+            read_lease: Nanos(0),
+            // The rest of a linked file stays in use. Flushes below 10 KiB have too much padding to qualify.
+            link_share: Some(80),
+        }
+    }
 }
 
 /// The tag in a directory's files. It includes the incarnation, so that a client's record cannot

@@ -33,22 +33,6 @@ impl Shard {
         self.enter_for(need, now, effects, |shard| shard.on_input(input));
     }
 
-    /// Like [`step`](Self::step), for a version 2 message on an accepted connection.
-    #[doc(hidden)]
-    pub fn step_v2(
-        &mut self,
-        now: Nanos,
-        connection: ConnectionId,
-        message: &v2::Message,
-        effects: &mut Effects,
-    ) {
-        let need = match message {
-            v2::Message::FollowerTimes(_) => Need::ShortTurn,
-            _ => Need::Visit,
-        };
-        self.enter_for(need, now, effects, |shard| shard.on_v2(connection, message));
-    }
-
     /// Runs a handler with the caller's time and effect list, then routes its events.
     pub(super) fn enter<T>(
         &mut self,
@@ -59,7 +43,7 @@ impl Shard {
         self.enter_for(Need::Visit, now, effects, handler)
     }
 
-    fn enter_for<T>(
+    pub(super) fn enter_for<T>(
         &mut self,
         need: Need,
         now: Nanos,
@@ -131,7 +115,7 @@ impl Shard {
         }
     }
 
-    fn on_v2(&mut self, connection: ConnectionId, message: &v2::Message) {
+    pub(super) fn on_v2(&mut self, connection: ConnectionId, message: &v2::Message) {
         match message {
             _ if !self.is_open() => {}
             v2::Message::Probe(probe) => {

@@ -1,11 +1,11 @@
 //! Routes the events that components queue for each other.
 
-use super::Shard;
 use super::common::Slot;
 use super::peers::PeerEvent;
 use super::reader::{Purpose, RawPurpose, ReadEvent};
 use super::replicas::RaftEvent;
 use super::storage::{Storage, StorageEvent};
+use super::{Request, Shard};
 use crate::topology::Report;
 
 impl Shard {
@@ -52,9 +52,10 @@ impl Shard {
             RaftEvent::MembersChanged => self
                 .repair
                 .on_members_changed(slot, &self.replicas.groups[slot]),
-            RaftEvent::Settled(settled) => self
-                .reports
-                .push(Report::Settled(self.replicas.groups[slot].id(), settled)),
+            RaftEvent::Settled(settled) => {
+                let report = Report::Settled(self.replicas.groups[slot].id(), settled);
+                self.cx.ask(Request::Report(report));
+            }
             RaftEvent::Truncated => self.requests.on_truncated(slot),
             RaftEvent::Committed { index, term } => {
                 self.repair.on_committed(slot);

@@ -20,6 +20,11 @@ impl Shard {
         }
     }
 
+    #[cfg(test)]
+    pub(crate) fn bound_election_timeout(&mut self, min: Nanos, max: Nanos) {
+        self.peers.liveness.set_bounds(min, max);
+    }
+
     /// The replicas that would serve a read by their lease.
     pub(crate) fn lease_holders(&self, now: Nanos) -> impl Iterator<Item = &Raft> {
         let groups = self.replicas.groups.iter();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::common::Slot;
 use super::replicas::{Group, SegmentMap, Stopped, configuration_of};
-use super::{Effect, Shard};
+use super::{Effect, Request, Shard};
 use crate::id::{GroupId, Index};
 use crate::limits::producer_count_max;
 use crate::log::producers::Producers;
@@ -49,13 +49,6 @@ impl Lifecycle {
 }
 
 impl Shard {
-    /// Whether this shard keeps a replica of the log.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_replica(&self, group: GroupId) -> bool {
-        self.replicas.groups.find(group).is_some()
-    }
-
     /// Updates, retires and creates replicas to match the topology.
     pub(super) fn reconcile(&mut self) {
         let topology = Arc::clone(&self.cx.topology);
@@ -147,8 +140,8 @@ impl Shard {
         }
         if self.lifecycle.deleting.is_empty() {
             self.lifecycle.is_reported = true;
-            self.reports
-                .push(Report::Applied(self.cx.topology.revision));
+            let report = Report::Applied(self.cx.topology.revision);
+            self.cx.ask(Request::Report(report));
         }
     }
 

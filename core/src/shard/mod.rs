@@ -1,7 +1,8 @@
 //! A shard: the journal, Raft groups and connections of one thread, without any I/O.
 //!
 //! [`Shard::step`] takes an [`Input`] and appends [`Effect`]s. A reply that depends on a write is held
-//! until that write and all earlier ones are durable.
+//! until that write and all earlier ones are durable. Those two types are released and cannot grow, so
+//! later features add an `Event` or a `Request`.
 //!
 //! | component | job | depends on |
 //! | --- | --- | --- |
@@ -22,11 +23,11 @@
 #[macro_use]
 mod common;
 
-mod archive;
 mod config;
 mod dispatch;
 mod effects;
 mod events;
+mod host;
 mod input;
 #[cfg(feature = "sim")]
 mod inspect;
@@ -35,6 +36,7 @@ mod lifecycle;
 pub mod observe;
 mod open;
 mod peers;
+mod query;
 mod reader;
 mod repair;
 mod replicas;
@@ -44,19 +46,22 @@ mod shape;
 mod sleep;
 mod status;
 mod storage;
-mod topology;
 mod transfer;
 mod turn;
 mod upkeep;
 
 #[doc(inline)]
 pub use crate::topology::{LogName, Retention, Voter};
-#[doc(hidden)]
-pub use config::shard_tag;
 pub use config::{Config, WIRE_VERSION, directory_tag};
+#[doc(hidden)]
+pub use config::{Setup, shard_tag};
 pub use effects::{Effect, Effects, LoadId, Outgoing, Read, SegmentWriteId, Source};
+#[doc(hidden)]
+pub use host::{Event, Request};
 pub use input::{Input, Shortage};
 pub use open::OpenError;
+#[doc(hidden)]
+pub use query::Query;
 #[doc(hidden)]
 pub use reader::ReadBuffer;
 #[doc(hidden)]
@@ -68,15 +73,11 @@ pub use storage::JournalLink;
 
 use bytes::Bytes;
 
-use crate::clocks::Clocks;
 use crate::frame::client::FetchReply;
-use crate::frame::code::RefusedReason;
 use crate::frame::message::Body;
 use crate::frame::{Gate, Lane};
-use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
+use crate::id::{ConnectionId, GroupId, Nanos, NodeId};
 use crate::log::arena::Region;
-use crate::log::block::expand::Expansion;
-use crate::topology::Report;
 use common::Context;
 use peers::{Party, Peers, PeersState, gate_of};
 use reader::{Reader, ReaderState};
@@ -104,7 +105,6 @@ pub struct Shard {
     checked_version: u64,
     /// When the open write batch is sealed at the latest, if it has outlasted a turn.
     gathers_until: Option<Nanos>,
-    reports: Vec<Report>,
     lifecycle: lifecycle::Lifecycle,
     upkeep: upkeep::Upkeep,
 }
@@ -153,112 +153,11 @@ impl Shard {
         self.peers().greeting(peer, lane)
     }
 
-    /// Call it when a peer refuses a link. Returns true if the peer only needs wire version 1: the
-    /// caller then redials, and does not report the refusal.
-    #[doc(hidden)]
-    pub fn try_downgrade(&mut self, peer: NodeId, lane: Lane, reason: RefusedReason) -> bool {
-        reason == RefusedReason::UnexpectedKind
-            && self.peers.downgrade(peer, lane, self.cx.topology.level)
-    }
-
-    /// Call it when a peer refuses a link as `wrong_incarnation`. If that shows that this node has lost its
-    /// history, the shard stops serving and returns why. The caller must then stop the node permanently.
-    #[doc(hidden)]
-    pub fn on_wrong_incarnation(
-        &mut self,
-        now: Nanos,
-        peer: NodeId,
-        effects: &mut Effects,
-    ) -> Option<String> {
-        self.enter(now, effects, |shard| {
-            shard.peers().on_wrong_incarnation(peer)
-        })
-    }
-
-    /// Call it at least once a second while the node's certificate has expired. The shard then hands over its logs.
-    #[doc(hidden)]
-    pub fn on_certificate_expired(&mut self, now: Nanos, effects: &mut Effects) {
-        if self.is_open() {
-            self.enter(now, effects, |it| it.peers().report_expired_certificate());
-        }
-    }
-
-    /// Stops this shard from handing logs to other nodes for balance.
-    #[doc(hidden)]
-    pub fn disable_balancing(&mut self) {
-        self.replication.balancer.disable();
-    }
-
     /// The range in which an operator may bound the election timeout.
     #[doc(hidden)]
     pub const ELECTION_TIMEOUTS: (Nanos, Nanos) = (peers::ELECTION_MIN, peers::ELECTION_MAX);
 
-    /// Keeps the election timeout within these bounds, whatever is measured.
-    #[doc(hidden)]
-    pub fn bound_election_timeout(&mut self, min: Nanos, max: Nanos) {
-        self.peers.liveness.set_bounds(min, max);
-    }
-
-    /// Grants and uses read leases. Call it before the first input. If the previous process granted
-    /// longer ones, the caller must have waited for those to end.
-    #[doc(hidden)]
-    pub fn enable_read_leases(&mut self, span: Nanos) {
-        self.cx.read_lease = span;
-        for slot in self.replicas.groups.slots() {
-            self.replicas.groups[slot].extend_lease_promise(self.cx.now.after(span));
-        }
-    }
-
-    /// Limits the read cache, which starts at [`Shape::read_cache_size_min`].
-    #[doc(hidden)]
-    pub fn set_read_cache_size(&mut self, size: usize) {
-        self.reader.set_cache_limit(size);
-    }
-
-    /// Like [`Input::Loaded`], for a result in several slices or in larger buffers.
-    #[doc(hidden)]
-    pub fn on_loaded(
-        &mut self,
-        now: Nanos,
-        load: LoadId,
-        read: &ReadBuffer,
-        effects: &mut Effects,
-    ) {
-        self.enter(now, effects, |shard| shard.reader().on_loaded(load, read));
-    }
-
-    /// Links a journal file to segments instead of copying it, if one log or a few have `share` percent of
-    /// its bytes. The caller must then ask [`link_of`](Self::link_of) about every segment write.
-    #[doc(hidden)]
-    pub fn link_journal_files(&mut self, share: Option<u64>) {
-        self.storage.set_link_share(share);
-    }
-
-    /// The number of logs on this shard; 0 while the cluster still writes the formats of 0.1.0.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn upgraded_log_count(&self) -> usize {
-        self.replicas.groups.len() * usize::from(self.cx.topology.has_catalog())
-    }
-
-    /// The link that an [`Effect::SegmentWrite`] must create along with its file.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn link_of(&self, write: SegmentWriteId) -> Option<JournalLink> {
-        let (file, size) = self.storage.link_of(write)?;
-        let slot = self.cx.shape.ring.slot_of(file);
-        Some(JournalLink { slot, size })
-    }
-
-    /// The slot that the journal enters next, once it is clear that the open file will not be linked. If
-    /// that slot gets a new file, the caller should fill it with zeros beforehand.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn slot_to_fill(&self) -> Option<u32> {
-        storage::slot_after_copied_file(&self.replicas)
-    }
-
-    /// How many of the `left` zeros for that file the caller writes now; `None` if it must wait.
+    /// How many of the `left` zeros for [`Query::slot_to_fill`] the caller writes now; `None` if it must wait.
     #[doc(hidden)]
     pub fn pace_fill(&mut self, left: u64) -> Option<u64> {
         let (pace, shape) = (&mut self.cx.pace, &self.cx.shape);
@@ -271,32 +170,6 @@ impl Shard {
             pace.on_write(size, rate.saturating_mul(2));
             size
         })
-    }
-
-    /// Balances leaders at once, including logs that were transferred explicitly.
-    #[doc(hidden)]
-    pub fn rebalance(&mut self) {
-        self.replication.balancer.force(self.cx.now);
-        (self.cx.deadline, self.upkeep.short_until) = (self.cx.now, self.cx.now);
-    }
-
-    /// The nodes that share a log with this shard, in ascending order. The caller links to these.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn linked_nodes(&self) -> &[NodeId] {
-        self.peers.nodes()
-    }
-
-    /// Takes a log whose leadership this node has gained or lost, with its latest term and role.
-    #[doc(hidden)]
-    pub fn take_leadership(&mut self) -> Option<(GroupId, (Term, bool))> {
-        self.replicas.leadership.pop_first()
-    }
-
-    /// The readings of the peers' clocks, about once a second.
-    #[doc(hidden)]
-    pub fn take_clocks(&mut self) -> Option<Clocks> {
-        std::mem::take(&mut self.peers.has_clock_news).then(|| self.cx.clocks.clone())
     }
 
     /// The frame kinds that an accepted connection may send; `None` if it was refused.
@@ -317,24 +190,6 @@ impl Shard {
     /// Encodes the `or_busy` alternative of an [`Effect::Reply`].
     pub fn frame_of(&mut self, reply: &FetchReply) -> Outgoing {
         self.cx.encoder.frame(reply)
-    }
-
-    /// A fetch that waits for [`send_expanded`](Self::send_expanded). Take them all after each turn.
-    #[doc(hidden)]
-    pub fn take_expansion(&mut self) -> Option<(DeferredReply, Expansion)> {
-        self.requests.expansions.pop_front()
-    }
-
-    /// Answers a fetch with the result of its expansion, or with `None` tells the client to retry.
-    #[doc(hidden)]
-    pub fn send_expanded(
-        &mut self,
-        reply: DeferredReply,
-        blocks: Option<Bytes>,
-        effects: &mut Effects,
-    ) {
-        let payload = blocks.map(|it| [it].into_iter().collect());
-        effects.push(reply.into_effect(payload, &mut self.cx.encoder));
     }
 
     /// The corrupt segments that are not rebuilt yet, in no particular order.

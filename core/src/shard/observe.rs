@@ -116,20 +116,6 @@ impl Shard {
         self.enter(now, effects, Self::observation)
     }
 
-    /// The latest elections that this shard has won, oldest first.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn recent_elections(&self, now: Nanos) -> Vec<Election> {
-        self.cx.elections.recent(now)
-    }
-
-    /// Where the time of this leader's appends has gone.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn timings(&self) -> Timings {
-        self.cx.stages.timings.clone()
-    }
-
     fn observation(&mut self) -> Observation {
         let alarms = self.alarms();
         let (liveness, groups) = (&self.peers.liveness, &self.replicas.groups);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::common::Context;
-use super::config::{Config, WIRE_VERSION, node_tag};
+use super::config::{Config, Setup, WIRE_VERSION, node_tag};
 use super::effects::{MISSING, Read, Source};
 use super::lifecycle::Lifecycle;
 use super::peers::{Handshake, Identities, PeersState};
@@ -21,7 +21,6 @@ use super::storage::{DurableMarker, HeadForeign, Heads, StorageState};
 use super::transfer::TransferState;
 use super::{Shard, Shutdown};
 use crate::bugs::{self, Bug};
-use crate::frame::v2;
 use crate::id::{GroupId, Index, Lsn, Nanos, ShardId};
 use crate::log::arena::Arenas;
 use crate::log::journal::Journal;
@@ -90,56 +89,30 @@ impl Shard {
             shard: ShardId(0),
             ..config
         };
-        let topology = Topology::fixed(&config.voters, &config.logs, &Placement::SINGLE);
-        Self::open_with(
-            now,
-            config,
-            &Placement::SINGLE,
-            Arc::new(topology),
-            WIRE_VERSION,
-            shape,
-            read,
-        )
+        let placement = &Placement::SINGLE;
+        let topology = Arc::new(Topology::fixed(&config.voters, &config.logs, placement));
+        let setup = Setup {
+            wire_version: WIRE_VERSION,
+            has_short_turns: false,
+            link_share: None,
+            ..Setup::default()
+        };
+        Self::open_in(now, config, placement, topology, shape, setup, read)
     }
 
-    /// Opens shard `config.shard` of a node. `config` lists the logs of all shards. The caller must
-    /// pass version 2 messages to [`step_v2`](Self::step_v2).
-    #[doc(hidden)]
-    pub fn open_placed(
-        now: Nanos,
-        config: Config,
-        placement: &Placement,
-        shape: Shape,
-        read: &mut Read<'_>,
-    ) -> Result<Self, OpenError> {
-        let topology = Topology::fixed(&config.voters, &config.logs, placement);
-        Self::open_in(now, config, placement, Arc::new(topology), shape, read)
-    }
-
-    /// Like [`open_placed`](Self::open_placed), with the nodes and logs of a topology. The lists in
-    /// `config` are only the cluster's founding data.
+    /// Opens shard `config.shard` of a node, with the nodes and logs of a topology. `placement` and the lists
+    /// in `config` are only the cluster's founding data.
     #[doc(hidden)]
     pub fn open_in(
-        now: Nanos,
-        config: Config,
-        founding: &Placement,
-        topology: Arc<Topology>,
-        shape: Shape,
-        read: &mut Read<'_>,
-    ) -> Result<Self, OpenError> {
-        Self::open_with(now, config, founding, topology, v2::VERSION_6, shape, read)
-    }
-
-    fn open_with(
         now: Nanos,
         mut config: Config,
         placement: &Placement,
         topology: Arc<Topology>,
-        wire_version: u8,
         shape: Shape,
+        setup: Setup,
         read: &mut Read<'_>,
     ) -> Result<Self, OpenError> {
-        let handshake = Handshake::new(&config, placement, wire_version);
+        let handshake = Handshake::new(&config, placement, setup.wire_version);
         let balancer = Balancer::new(now, config.me, config.shard);
         let is_own = |group: GroupId| placement.shard_of(group) == config.shard;
         config.logs.retain(|log| is_own(log.group));
@@ -209,7 +182,6 @@ impl Shard {
             journal.prioritize(CATALOG);
         }
         let mut shard = Self {
-            reports: Vec::new(),
             lifecycle: Lifecycle::new(held.iter().copied()),
             cx: Context::new(now, config, Arc::clone(&topology), shape),
             replicas: ReplicasState::new(now, journal, Quiescence::new(now, generation)),
@@ -238,7 +210,22 @@ impl Shard {
         for (group, found) in groups.into_iter().filter(|_| topology.has_catalog()) {
             shard.open_for_deletion(group, found);
         }
+        shard.apply(setup);
         Ok(shard)
+    }
+
+    fn apply(&mut self, setup: Setup) {
+        self.upkeep.is_deferred = setup.has_short_turns;
+        if !setup.balances_leaders {
+            self.replication.balancer.disable();
+        }
+        let (min, max) = setup.election_timeouts;
+        self.peers.liveness.set_bounds(min, max);
+        self.cx.read_lease = setup.read_lease;
+        for slot in self.replicas.groups.slots() {
+            self.replicas.groups[slot].extend_lease_promise(self.cx.now.after(setup.read_lease));
+        }
+        self.storage.set_link_share(setup.link_share);
     }
 
     fn open_group(

@@ -24,7 +24,7 @@ const GROWTH_MIN: u64 = 4 * SECTOR_SIZE as u64;
 
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
-    is_deferred: bool,
+    pub(super) is_deferred: bool,
     /// Turns may be short until then. Any other input ends that.
     pub(super) short_until: Nanos,
     /// The first full turn since the last review that has left a group unreviewed.
@@ -57,12 +57,6 @@ impl Need {
 }
 
 impl Shard {
-    /// Allows short turns. Without them, every turn leaves nothing to do before the deadline.
-    #[doc(hidden)]
-    pub fn defer_upkeep(&mut self) {
-        self.upkeep.is_deferred = true;
-    }
-
     /// Whether the turn would be short, if it ended now.
     #[doc(hidden)]
     #[must_use]

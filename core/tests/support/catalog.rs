@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringwood_core::id::{GroupId, NodeId, ShardId};
-use ringwood_core::shard::Shape;
+use ringwood_core::shard::{Event, Shape};
 use ringwood_core::topology::{CATALOG, CATALOG_NAME, Level, Log, Report, Topology};
 
 use super::{Cluster, Disk, Node, id, ids};
@@ -107,12 +107,12 @@ impl Cluster {
         {
             *known = Arc::clone(&self.topology);
             let topology = Arc::clone(known);
-            self.nodes[node].call(|shard, now, out| shard.set_topology(now, topology, out));
+            self.nodes[node].tell(Event::Topology(topology));
         }
     }
 
     pub(super) fn collect_reports(&mut self, node: usize) {
-        for report in self.nodes[node].call(|shard, _, _| shard.take_reports()) {
+        for report in std::mem::take(&mut self.nodes[node].reports) {
             match report {
                 Report::Applied(revision) => _ = self.progress.applied.insert(node, revision),
                 Report::Settled(group, settled) => {

@@ -197,7 +197,7 @@ impl Cluster {
     }
 
     pub(crate) fn replica(&self, node: usize, group: GroupId) -> Option<ReplicaSummary> {
-        let summaries = self.nodes[node].shard.as_ref()?.replica_summaries();
+        let summaries = self.nodes[node].shard.as_ref()?.query().replica_summaries();
         summaries.into_iter().find(|it| it.group == group)
     }
 

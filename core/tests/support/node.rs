@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ringwood_core::clocks::Clocks;
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::message::Body;
 use ringwood_core::frame::v2::Received;
@@ -12,10 +13,10 @@ use ringwood_core::log::segment::link::LinkMap;
 use ringwood_core::placement::Placement;
 use ringwood_core::shard::observe::Observation;
 use ringwood_core::shard::{
-    Config, Effect, Effects, Input, LogName, OpenError, Outgoing, SegmentWriteId, Shape, Shard,
-    Source, Voter, directory_tag,
+    ColdRead, Config, Effect, Effects, Event, Input, LogName, OpenError, Outgoing, Query, Request,
+    SegmentWriteId, Setup, Shape, Shard, Source, Voter, WIRE_VERSION, directory_tag,
 };
-use ringwood_core::topology::{Level, Topology};
+use ringwood_core::topology::{Level, Report, Topology};
 
 use super::client::{CLIENT, Client};
 use super::wire::{assemble, encode};
@@ -47,7 +48,7 @@ pub(crate) struct Node {
     shape: Shape,
     /// The latest topology from the catalog. Without one, the node has the logs in `config`.
     pub(super) topology: Option<Arc<Topology>>,
-    link_share: Option<u64>,
+    pub(crate) setup: Setup,
     /// `None` while the node is stopped.
     pub(crate) shard: Option<Shard>,
     pub(crate) now: Nanos,
@@ -73,6 +74,12 @@ pub(crate) struct Node {
     pub(crate) closed: Vec<ConnectionId>,
     /// Lines for the node's log.
     pub(crate) notices: Vec<String>,
+    /// Fetches that wait for the archive.
+    pub(crate) cold_reads: VecDeque<ColdRead>,
+    /// Reports for the catalog.
+    pub(super) reports: Vec<Report>,
+    /// The latest readings of the peers' clocks.
+    pub(crate) clocks: Option<Clocks>,
 }
 
 impl Node {
@@ -111,7 +118,11 @@ impl Node {
             config,
             shape,
             topology: None,
-            link_share: None,
+            setup: Setup {
+                has_short_turns: false,
+                link_share: None,
+                ..Setup::default()
+            },
             shard: None,
             now: Nanos(0),
             clock_error: None,
@@ -127,6 +138,9 @@ impl Node {
             replies: BTreeMap::new(),
             closed: Vec::new(),
             notices: Vec::new(),
+            cold_reads: VecDeque::new(),
+            reports: Vec::new(),
+            clocks: None,
         }
     }
 
@@ -134,17 +148,18 @@ impl Node {
     pub(crate) fn open(&self, disk: &Disk) -> Result<Shard, OpenError> {
         let read = &mut |source: Source, position, size| disk.read(source.into(), position, size);
         let (now, config, shape) = (self.now, self.config.clone(), self.shape);
-        match self.topology.clone() {
-            Some(it) => Shard::open_in(now, config, &Placement::SINGLE, it, shape, read),
-            None => Shard::open(now, config, shape, read),
-        }
+        let (placement, mut setup) = (&Placement::SINGLE, self.setup);
+        let topology = self.topology.clone().unwrap_or_else(|| {
+            setup.wire_version = WIRE_VERSION;
+            Topology::fixed(&config.voters, &config.logs, placement).into()
+        });
+        Shard::open_in(now, config, placement, topology, shape, setup, read)
     }
 
     /// Starts the process, after crashing it if it runs.
     pub(crate) fn start(&mut self) -> Result<(), OpenError> {
         self.crash();
-        let shard = self.shard.insert(self.open(&self.disk)?);
-        shard.link_journal_files(self.link_share);
+        self.shard = Some(self.open(&self.disk)?);
         Ok(())
     }
 
@@ -152,7 +167,7 @@ impl Node {
     pub(crate) fn enable_links(&mut self, share: u64, level: Level) {
         let fixed = Topology::fixed(&self.config.voters, &self.config.logs, &Placement::SINGLE);
         let topology = Arc::make_mut(self.topology.insert(Arc::new(fixed)));
-        (topology.level, self.link_share) = (level, Some(share));
+        (topology.level, self.setup.link_share) = (level, Some(share));
     }
 
     /// The journal slot that a pending operation links.
@@ -160,12 +175,16 @@ impl Node {
         let Effect::SegmentWrite { write, .. } = operation else {
             return None;
         };
-        Some(self.shard.as_ref()?.link_of(*write)?.slot)
+        Some(self.shard.as_ref()?.query().link_of(*write)?.slot)
     }
 
     /// What a reader would see after a segment write. A link's blocks come from the journal as it is now.
     pub(super) fn resolve(&self, write: SegmentWriteId, buffer: &Bytes) -> Bytes {
-        let Some(link) = self.shard.as_ref().and_then(|shard| shard.link_of(write)) else {
+        let Some(link) = self
+            .shard
+            .as_ref()
+            .and_then(|shard| shard.query().link_of(write))
+        else {
             return buffer.clone();
         };
         let read =
@@ -180,7 +199,9 @@ impl Node {
     }
 
     pub(super) fn crash(&mut self) {
-        (self.shard, self.held_read) = (None, None);
+        (self.shard, self.held_read, self.clocks) = (None, None, None);
+        self.cold_reads.clear();
+        self.reports.clear();
         self.pending.clear();
         self.inbox.clear();
         self.client.is_connected = false;
@@ -188,7 +209,7 @@ impl Node {
 
     /// Applies until the next start.
     pub(crate) fn set_read_cache_size(&mut self, size: usize) {
-        self.call(|shard, _, _| shard.set_read_cache_size(size));
+        self.tell(Event::ReadCacheSize(size));
     }
 
     pub(crate) fn observe(&mut self) -> Observation {
@@ -228,9 +249,7 @@ impl Node {
             while let Some(received) = assembler.next_any().expect("a valid frame") {
                 match &received {
                     Received::V1(frame) => self.step(Input::Frame { connection, frame }),
-                    Received::V2(message) => self.call(|shard, now, effects| {
-                        shard.step_v2(now, connection, message, effects)
-                    }),
+                    Received::V2(message) => self.tell(Event::Message(connection, message)),
                 }
             }
         }
@@ -246,13 +265,35 @@ impl Node {
         self.call(|shard, now, effects| shard.step(now, input, effects));
     }
 
-    /// Calls the shard, and performs the effects of the call.
+    pub(crate) fn tell(&mut self, event: Event<'_>) {
+        self.call(|shard, now, effects| shard.step_event(now, event, effects));
+    }
+
+    pub(crate) fn query(&self) -> Query<'_> {
+        self.shard.as_ref().expect("the node runs").query()
+    }
+
+    /// Calls the shard, and serves the requests and performs the effects of the call.
     pub(crate) fn call<T>(&mut self, call: impl FnOnce(&mut Shard, Nanos, &mut Effects) -> T) -> T {
         let mut effects = Effects::default();
         let shard = self.shard.as_mut().expect("the node runs");
         let result = call(shard, self.now, &mut effects);
-        while let Some((reply, expansion)) = shard.take_expansion() {
-            shard.send_expanded(reply, Some(expansion.run()), &mut effects);
+        while let Some(request) = shard.take_request() {
+            match request {
+                Request::Expand(reply, expansion) => {
+                    let event = Event::Expanded(reply, Some(expansion.run()));
+                    shard.step_event(self.now, event, &mut effects);
+                }
+                Request::ColdRead(read) => self.cold_reads.push_back(*read),
+                Request::Report(report) => self.reports.push(report),
+                Request::Clocks(clocks) => self.clocks = Some(*clocks),
+                // Tests read the roles from the replicas.
+                Request::Leadership(..) => {}
+                Request::Imported(_)
+                | Request::Redial(..)
+                | Request::Refused(..)
+                | Request::Exclude(_) => panic!("no test causes {request:?}"),
+            }
         }
         effects.list.into_iter().for_each(|it| self.perform(it));
         result

@@ -6,7 +6,7 @@ use ringwood_core::frame::client::FetchReply;
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::id::{ConnectionId, Nanos};
 use ringwood_core::router::guard::Credential;
-use ringwood_core::shard::{Effect, Outgoing};
+use ringwood_core::shard::{Effect, Event, Outgoing};
 use ringwood_core::topology::Topology;
 
 use super::EventLoop;
@@ -26,10 +26,11 @@ impl EventLoop {
 
     /// Exchanges what the shard and the node's other threads know. Call it before records pass between them.
     pub(super) fn share_cluster_state(&mut self, now: Nanos) {
-        let (freshness, own) = (self.security.freshness(), self.shard.cluster_state());
+        let freshness = self.security.freshness();
+        let own = self.shard.query().cluster_state();
         if freshness.state() != own {
             freshness.on_announced(own.access_revision);
-            self.shard.learn(now, freshness.state(), &mut self.effects);
+            self.tell(now, Event::Learn(freshness.state()));
         }
     }
 
@@ -47,7 +48,7 @@ impl EventLoop {
             return None;
         }
         if !matches!(remote.credential, Credential::Accepted(Principal::User(_)))
-            || self.shard.cluster_state().access_revision <= self.guard_revision
+            || self.shard.query().cluster_state().access_revision <= self.guard_revision
         {
             return Some(reply);
         }

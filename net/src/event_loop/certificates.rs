@@ -10,6 +10,7 @@ use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::v2::DENIED;
 use ringwood_core::frame::writer::FrameWriter;
 use ringwood_core::id::Nanos;
+use ringwood_core::shard::Event;
 
 use super::EventLoop;
 use crate::clock;
@@ -54,7 +55,7 @@ impl EventLoop {
         }
         let own = self.security.expiries().map(|it| it.own.at);
         if own.is_some_and(|it| date.0.cast_signed() > it) {
-            self.shard.on_certificate_expired(now, &mut self.effects);
+            self.tell(now, Event::CertificateExpired);
         }
         // A link does not know its peer's CA, so every link makes a new handshake.
         let count = self.security.ca_removal_count();

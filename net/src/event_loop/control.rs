@@ -1,6 +1,6 @@
 //! A shard's exchange with the node's control thread.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use ringwood_core::frame::v2::Call;
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId, Term};
 use ringwood_core::placement::Placement;
 use ringwood_core::shard::observe::{Election, Observation, Timings};
-use ringwood_core::shard::{ColdRead, ColdResult, Shape};
+use ringwood_core::shard::{ColdRead, ColdResult, Event, Request, Shape};
 use ringwood_core::topology::{ReplicaSummary, Report, Topology};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
@@ -53,12 +53,10 @@ pub(crate) enum Command {
     Offer(GroupId, Box<Offer>),
     ColdRead(Box<ColdRead>, ColdResult),
     ArchiveAlarms(Vec<String>),
-    Import(
-        Import,
-        Bytes,
-        oneshot::Sender<Result<Imported, ImportError>>,
-    ),
+    Import(Import, Bytes, ImportReply),
 }
+
+type ImportReply = oneshot::Sender<Result<Imported, ImportError>>;
 
 /// From a shard to the control thread.
 #[derive(Debug)]
@@ -132,6 +130,8 @@ pub(crate) struct ControlLink {
     call_counts: BTreeMap<ConnectionId, usize>,
     calls_size: usize,
     cold_read_count: usize,
+    /// Where the results of imports go, oldest first.
+    imports: VecDeque<ImportReply>,
 }
 
 impl ControlLink {
@@ -142,6 +142,7 @@ impl ControlLink {
             call_counts: BTreeMap::new(),
             calls_size: 0,
             cold_read_count: 0,
+            imports: VecDeque::new(),
         }
     }
 
@@ -184,8 +185,9 @@ impl ControlLink {
         Ok(())
     }
 
-    pub(super) fn exclude(&self, reason: String) {
-        let _ = self.events.send(ShardEvent::Excluded(reason));
+    /// Sending fails only when the node is stopping.
+    fn send(&self, event: ShardEvent) {
+        let _ = self.events.send(event);
     }
 
     fn finish(&mut self, caller: Caller) {
@@ -201,8 +203,7 @@ impl EventLoop {
         while let Some(command) = self.mesh.next_command() {
             match command {
                 Command::Topology(topology) => {
-                    self.shard
-                        .set_topology(now, Arc::clone(&topology), &mut self.effects);
+                    self.tell(now, Event::Topology(Arc::clone(&topology)));
                     self.follow_topology(now, &topology);
                 }
                 Command::Access(reply) => {
@@ -216,7 +217,7 @@ impl EventLoop {
                         self.control.finish(to);
                     }
                 }
-                Command::Summarize(reply) => _ = reply.send(self.shard.replica_summaries()),
+                Command::Summarize(reply) => _ = reply.send(self.shard.query().replica_summaries()),
                 Command::Observe(reply) => {
                     let _ = reply.send(ShardObservation {
                         state: self.shard.observe(now, &mut self.effects),
@@ -224,20 +225,21 @@ impl EventLoop {
                         pipe_count: self.connections.pipe_count(),
                     });
                 }
-                Command::Elections(reply) => _ = reply.send(self.shard.recent_elections(now)),
-                Command::Timings(reply) => _ = reply.send(self.shard.timings()),
-                Command::Rebalance => self.shard.rebalance(),
-                Command::Tiers(reply) => _ = reply.send(self.shard.tiers()),
-                Command::Offer(group, offer) => {
-                    self.shard.offer(now, group, *offer, &mut self.effects)
+                Command::Elections(reply) => {
+                    _ = reply.send(self.shard.query().recent_elections(now))
                 }
+                Command::Timings(reply) => _ = reply.send(self.shard.query().timings()),
+                Command::Rebalance => self.tell(now, Event::Rebalance),
+                Command::Tiers(reply) => _ = reply.send(self.shard.query().tiers()),
+                Command::Offer(group, offer) => self.tell(now, Event::Offer(group, offer)),
                 Command::ColdRead(read, result) => {
                     self.control.cold_read_count -= 1;
-                    (self.shard).finish_cold_read(now, &read, result, &mut self.effects);
+                    self.tell(now, Event::ColdRead(&read, result));
                 }
-                Command::ArchiveAlarms(alarms) => self.shard.set_archive_alarms(alarms),
+                Command::ArchiveAlarms(alarms) => self.tell(now, Event::ArchiveAlarms(alarms)),
                 Command::Import(request, blocks, reply) => {
-                    _ = reply.send(self.shard.import(now, &request, &blocks, &mut self.effects));
+                    self.control.imports.push_back(reply);
+                    self.tell(now, Event::Import(&request, &blocks));
                 }
             }
         }
@@ -250,52 +252,47 @@ impl EventLoop {
         self.connections
             .set_shard_count(topology.shard_count.into());
         let share = self.read_cache / usize::from(topology.shard_count);
-        self.shard
-            .set_read_cache_size(share.max(Shape::STANDARD.read_cache_size_min()));
+        let size = share.max(Shape::STANDARD.read_cache_size_min());
+        self.tell(now, Event::ReadCacheSize(size));
         self.notices.set_nodes(topology.nodes.clone());
-        for socket in self
-            .peers
-            .set_nodes(now, self.shard.linked_nodes(), topology)
-        {
+        let nodes = self.shard.query().linked_nodes();
+        for socket in self.peers.set_nodes(now, nodes, topology) {
             self.ring.close(&socket);
         }
         self.peers.set_gossiped(&self.board.moved());
     }
 
-    pub(super) fn send_cold_reads(&mut self, now: Nanos) {
-        while let Some(read) = self.shard.take_cold_read() {
-            let link = &mut self.control;
-            if link.cold_read_count < COLD_READ_COUNT_MAX {
-                link.cold_read_count += 1;
-                let _ = link
-                    .events
-                    .send(ShardEvent::ColdRead(link.shard, Box::new(read)));
-            } else {
-                (self.shard).finish_cold_read(
-                    now,
-                    &read,
-                    ColdResult::Unavailable,
-                    &mut self.effects,
-                );
-            }
+    pub(super) fn tell(&mut self, now: Nanos, event: Event<'_>) {
+        self.shard.step_event(now, event, &mut self.effects);
+    }
+
+    #[inline]
+    pub(super) fn serve_requests(&mut self, now: Nanos) {
+        while let Some(request) = self.shard.take_request() {
+            self.serve(now, request);
         }
     }
 
-    /// Sending fails only when the node is stopping.
-    pub(super) fn send_events(&mut self) {
-        let ControlLink { shard, events, .. } = &self.control;
-        for report in self.shard.take_reports() {
-            let _ = events.send(ShardEvent::Report(*shard, report));
-        }
-        if let Some(clocks) = self.shard.take_clocks() {
-            let _ = events.send(ShardEvent::Clocks(clocks));
-        }
-        while let Some((group, (term, is_leader))) = self.shard.take_leadership() {
-            let _ = events.send(ShardEvent::Leadership {
+    fn serve(&mut self, now: Nanos, request: Request) {
+        let link = &mut self.control;
+        match request {
+            Request::Expand(reply, expansion) => self.expand(now, reply, expansion),
+            Request::ColdRead(read) if link.cold_read_count < COLD_READ_COUNT_MAX => {
+                link.cold_read_count += 1;
+                link.send(ShardEvent::ColdRead(link.shard, read));
+            }
+            Request::ColdRead(it) => self.tell(now, Event::ColdRead(&it, ColdResult::Unavailable)),
+            Request::Imported(result) => _ = link.imports.pop_front().map(|it| it.send(result)),
+            Request::Report(report) => link.send(ShardEvent::Report(link.shard, report)),
+            Request::Redial(peer, lane) => _ = self.peers.find(peer, lane).map(|it| it.downgrade()),
+            Request::Refused(peer, why) => self.notices.peer_refused(peer, &why),
+            Request::Exclude(why) => link.send(ShardEvent::Excluded(why)),
+            Request::Clocks(clocks) => link.send(ShardEvent::Clocks(*clocks)),
+            Request::Leadership(group, term, is_leader) => link.send(ShardEvent::Leadership {
                 group,
                 term,
                 is_leader,
-            });
+            }),
         }
     }
 }

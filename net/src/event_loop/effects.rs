@@ -12,9 +12,10 @@ use crate::failure::NodeFailure;
 use crate::pipe::Carrier;
 
 impl EventLoop {
-    /// Performs all effects, then submits the queued sends.
+    /// Serves all requests and performs all effects, then submits the queued sends.
     pub(crate) fn perform(&mut self, now: Nanos) -> Result<(), NodeFailure> {
         self.share_cluster_state(now);
+        self.serve_requests(now);
         // An effect that fails immediately can produce more effects.
         while !self.effects.list.is_empty() {
             self.router.collect(&mut self.shard, &mut self.effects);
@@ -125,7 +126,7 @@ impl EventLoop {
                 step: RebuildStep::Replace { write, keeps_old },
             }),
             Effect::Notice(text) => self.notices.report(text),
-            Effect::SegmentRemove { group, below } if !self.shard.has_replica(group) => {
+            Effect::SegmentRemove { group, below } if !self.shard.query().has_replica(group) => {
                 self.files.remove_replica(group, below)
             }
             Effect::SegmentRemove { group, below } => self.files.remove_segments(group, below),

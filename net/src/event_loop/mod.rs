@@ -19,12 +19,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringwood_core::frame::Lane;
-use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::id::{ConnectionId, GroupId, Nanos};
 use ringwood_core::limits::JOURNAL_FILE_COUNT;
 use ringwood_core::log::journal::WriteId;
 use ringwood_core::router::Router;
-use ringwood_core::shard::{Effects, Input, LoadId, SegmentWriteId, Shard, Shortage};
+use ringwood_core::shard::{Effects, Event, Input, LoadId, SegmentWriteId, Shard, Shortage};
 
 pub(crate) use self::buffers::Buffers;
 pub(crate) use self::control::{Caller, Command, ControlLink, ShardEvent};
@@ -258,7 +257,6 @@ impl EventLoop {
             return self.drain_writes(&mut completions);
         }
         self.accept_at = Some(Nanos(0));
-        self.shard.defer_upkeep();
         self.ring.batch_send_completions();
         // Opening may have consumed the wake-up for something in the mesh.
         self.ring.waker().wake();
@@ -296,11 +294,11 @@ impl EventLoop {
                 self.upkeep(now)?;
             }
             self.shard.step(now, Input::TurnEnd, &mut self.effects);
-            self.expand();
-            self.send_cold_reads(now);
+            self.report_expanded(now);
             self.perform(now)?;
             if self.upkeep_at <= now {
-                self.send_events();
+                // Performing an effect can step the shard again.
+                self.serve_requests(now);
             }
             let is_gone = || self.shard.is_gone() && !self.connections.is_closing_any();
             if stop_by.is_some_and(|by| is_gone() || by <= now) {
@@ -582,32 +580,14 @@ impl EventLoop {
         let peer = link.peer;
         if let Ok(Outcome::Received(lease)) = result {
             if let Some((reason, why)) = link.on_received(&lease) {
+                let is_gossiped = link.is_on_gossiped_address();
+                self.drop_link(now, id, None);
                 // A wrong gossiped address is no misconfiguration. It is also no reason to fall back
                 // to wire version 1, which cannot verify who answers.
-                if link.is_on_gossiped_address() {
-                    return self.drop_link(now, id, None);
+                if !is_gossiped {
+                    self.tell(now, Event::LinkRefused(peer, LANES[id.lane], reason, &why));
                 }
-                self.drop_link(now, id, None);
-                if reason
-                    .is_some_and(|reason| self.shard.try_downgrade(peer, LANES[id.lane], reason))
-                {
-                    return self.peers.link(id).downgrade();
-                }
-                // Temporary, as when one of the two has an older topology.
-                if reason == Some(RefusedReason::Overloaded) {
-                    return;
-                }
-                let why = why.as_str();
-                let input = Input::LinkRefused { peer, why };
-                self.shard.step(now, input, &mut self.effects);
-                self.notices.peer_refused(peer, why);
-                if reason == Some(RefusedReason::WrongIncarnation)
-                    && let Some(why) = self
-                        .shard
-                        .on_wrong_incarnation(now, peer, &mut self.effects)
-                {
-                    self.control.exclude(why);
-                }
+                return;
             }
         } else if !matches!(result, Err(IoError::NoBuffers)) {
             self.drop_link(now, id, result.err());

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use ringwood_core::id::Nanos;
-use ringwood_core::shard::{LoadId, ReadBuffer, Source};
+use ringwood_core::shard::{Event, LoadId, ReadBuffer, Source};
 
 use super::{EventLoop, Job};
 use crate::disk::file_read::{FileRead, PART_COUNT_MAX};
@@ -113,7 +113,6 @@ impl EventLoop {
     }
 
     fn complete_read(&mut self, now: Nanos, read: Read, result: &ReadBuffer) {
-        self.shard
-            .on_loaded(now, read.load, result, &mut self.effects);
+        self.tell(now, Event::Loaded(read.load, result));
     }
 }

@@ -11,7 +11,7 @@ use ringwood_core::frame::{self, Gate, Lane};
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, ShardId};
 use ringwood_core::router::Router;
 use ringwood_core::router::guard::{Credential, Guard, Verdict};
-use ringwood_core::shard::{Effect, Effects, Input, Shard};
+use ringwood_core::shard::{Effect, Effects, Event, Input, Shard};
 
 use super::control::Greeting;
 use super::{ControlLink, certificates};
@@ -173,7 +173,7 @@ impl Routes<'_> {
                         shard.step(now, input, effects);
                     }
                 }
-                Received::V2(message) => shard.step_v2(now, id, &message, effects),
+                Received::V2(it) => shard.step_event(now, Event::Message(id, &it), effects),
             }
             frame_count += 1;
             if is_greeting {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ringwood_core::id::{GroupId, Nanos};
 use ringwood_core::limits::{SECTOR_SIZE, SEGMENT_WRITE_SIZE};
 use ringwood_core::log::journal::Store;
-use ringwood_core::shard::{Input, SegmentWriteId, Shortage};
+use ringwood_core::shard::{Event, Input, SegmentWriteId, Shortage};
 
 use super::{EventLoop, Job, Write};
 use crate::disk::linker::LinkRequest;
@@ -29,9 +29,9 @@ impl EventLoop {
         assert!(buffer.len().is_multiple_of(SECTOR_SIZE));
         let (group, number) = segment;
         // Release 0.1.0 cannot read packs.
-        let log_count = self.shard.upgraded_log_count();
+        let log_count = self.shard.query().upgraded_log_count();
         let is_packed = (self.files.packer).wants(segment, position, buffer.len(), log_count);
-        match self.shard.link_of(write) {
+        match self.shard.query().link_of(write) {
             // The segment was written before, and its checkpoint lost. The shard copies instead.
             Some(_) if is_packed => self.report_segment(now, write, Some(Shortage::Space)),
             Some(link) => self.files.link(LinkRequest {
@@ -128,7 +128,7 @@ impl EventLoop {
                 // The shard copies the blocks instead.
                 Err(error) => {
                     if error.shortage().is_none() {
-                        self.shard.link_journal_files(None);
+                        self.tell(now, Event::CannotLink);
                         let text = "segments will be copied from the journal, not linked to it";
                         self.notices.report(format!("{text}: {error}"));
                     }
@@ -137,7 +137,7 @@ impl EventLoop {
             };
             self.shard.step(now, input, &mut self.effects);
         }
-        if let Some(slot) = self.shard.slot_to_fill() {
+        if let Some(slot) = self.shard.query().slot_to_fill() {
             self.files
                 .linker
                 .fill(slot, |left| self.shard.pace_fill(left));

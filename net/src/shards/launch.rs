@@ -29,10 +29,6 @@ use crate::transport::conn::{Budget, Connections};
 use crate::transport::peers::Peers;
 use crate::transport::resolver::{self, Resolver};
 
-/// The percentage of a journal file that must be one log's blocks for the file to become its segment. The
-/// rest is disk space that stays in use with them. Flushes below 10 KiB have too much padding to qualify.
-const LINK_SHARE: u64 = 80;
-
 /// Holds the number of shards that have a journal, once that exceeds the founding count.
 const SHARDS_FILE: &str = "shards";
 
@@ -172,19 +168,15 @@ impl Plan {
             &self.founding,
             Arc::clone(&topology),
             self.shape,
+            self.timing.setup(self.balances_leaders),
             &mut read,
         );
         // A file that cannot be opened explains more than the recovery error that follows from it.
         if let Some(error) = files.take_open_error() {
             return Err(error.into());
         }
-        let mut shard = shard?;
+        let shard = shard?;
         files.remove_deleted_logs(&topology)?;
-        self.timing.apply(&mut shard);
-        shard.link_journal_files(Some(LINK_SHARE));
-        if !self.balances_leaders {
-            shard.disable_balancing();
-        }
         // The ring's probe reports whether the kernel accepts the registration.
         let _ = ring.register(shard.memory());
         let network = Network {

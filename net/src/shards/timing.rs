@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringwood_core::id::Nanos;
-use ringwood_core::shard::Shard;
+use ringwood_core::shard::{Setup, Shard};
 
 use crate::disk::{Directory, DiskError};
 
@@ -76,10 +76,14 @@ impl Timing {
         )
     }
 
-    pub(super) fn apply(&self, shard: &mut Shard) {
+    pub(super) fn setup(&self, balances_leaders: bool) -> Setup {
         let nanos = |span: Duration| Nanos(span.as_nanos() as u64);
-        shard.bound_election_timeout(nanos(self.election_min), nanos(self.election_max));
-        shard.enable_read_leases(nanos(self.read_lease));
+        Setup {
+            balances_leaders,
+            election_timeouts: (nanos(self.election_min), nanos(self.election_max)),
+            read_lease: nanos(self.read_lease),
+            ..Setup::default()
+        }
     }
 }
 

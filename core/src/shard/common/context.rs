@@ -10,8 +10,9 @@ use crate::clocks::{self, Clocks};
 use crate::frame::Lane;
 use crate::frame::message::Body;
 use crate::id::{ConnectionId, Nanos, NodeId, UnixSeconds};
-use crate::shard::{Config, Effect, Effects, Outgoing, Shape};
+use crate::shard::{Config, Effect, Effects, Outgoing, Request, Shape};
 use crate::topology::Topology;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -36,6 +37,8 @@ pub(crate) struct Context {
     pub(crate) deadline: Nanos,
     /// The caller's list, for the duration of one input.
     pub(crate) effects: Effects,
+    /// What the host has not taken yet.
+    pub(crate) requests: VecDeque<Request>,
     pub(crate) encoder: Encoder,
     pub(crate) pace: Pace,
     pub(crate) backpressure: Backpressure,
@@ -62,6 +65,7 @@ impl Context {
             deadline: now,
             read_lease: Nanos(0),
             effects: Effects::default(),
+            requests: VecDeque::new(),
             pace: Pace::new(now),
             backpressure: Backpressure::default(),
             counters: Counters::default(),
@@ -110,6 +114,10 @@ impl Context {
             frame,
             or_busy: None,
         });
+    }
+
+    pub(crate) fn ask(&mut self, request: Request) {
+        self.requests.push_back(request);
     }
 
     /// Writes a line to the node's log.

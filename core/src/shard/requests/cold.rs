@@ -9,6 +9,7 @@ use crate::frame::client::FetchReply;
 use crate::frame::code::FetchOutcome;
 use crate::frame::v2::fetch::{Isolation, UNAVAILABLE_RETRY_US};
 use crate::id::GroupId;
+use crate::shard::Request;
 use crate::shard::common::Slot;
 use crate::shard::reader::FetchRequest;
 
@@ -46,13 +47,13 @@ impl Requests<'_> {
         let outcome = match group.archived().copied() {
             Some(it) if want.is_reached(it.start, 0) => FetchOutcome::Trimmed,
             Some(archived) if want.is_reached(archived.head.last.end, archived.head.last.index) => {
-                return self.requests.cold_reads.push_back(ColdRead {
+                return self.cx.ask(Request::ColdRead(Box::new(ColdRead {
                     group: group.id(),
                     archived,
                     want,
                     size_max: request.size_max,
                     request,
-                });
+                })));
             }
             None if group.is_established() || !may_lag => FetchOutcome::Trimmed,
             _ if !group.raft().is_leader() => FetchOutcome::NotLeader,

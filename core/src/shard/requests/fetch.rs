@@ -16,10 +16,10 @@ use crate::id::{ConnectionId, Index, Nanos, Offset, RequestId};
 use crate::limits::{FETCH_SIZE_MAX, FETCH_TURN_SIZE_MAX, FETCH_WAITING_MAX, READ_PENDING_MAX};
 use crate::log::block::expand::Expansion;
 use crate::log::transactions::Stability;
-use crate::shard::Effect;
 use crate::shard::common::{Encoder, Slot, trusted_blocks};
 use crate::shard::reader::FetchRequest;
 use crate::shard::replicas::Group;
+use crate::shard::{Effect, Request};
 
 /// A fetch reply that lacks only its blocks.
 #[derive(Debug)]
@@ -278,7 +278,7 @@ impl Requests<'_> {
                     size_max: request.size_max as usize,
                     reads_attributes: request.reads_attributes,
                 };
-                return self.requests.expansions.push_back((reply, expansion));
+                return self.cx.ask(Request::Expand(reply, expansion));
             }
             if !request.reads_attributes {
                 let mut plain = BytesMut::with_capacity(size);

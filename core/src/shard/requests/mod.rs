@@ -30,7 +30,6 @@ use super::storage::{Storage, StorageState};
 use crate::bugs::{self, Bug};
 use crate::id::Offset;
 use crate::id::{ConnectionId, GroupId, Index, Nanos, NodeId, Term};
-use crate::log::block::expand::Expansion;
 pub use cold::{ColdRead, ColdResult};
 use conditions::Confirmed;
 use expiry::{Expiry, Votes};
@@ -78,9 +77,6 @@ pub(super) struct RequestsState {
     next_read: u64,
     /// Bytes returned to readers in this turn.
     fetched_size: usize,
-    /// Fetches of older clients that have found Kafka batches.
-    pub(super) expansions: VecDeque<(DeferredReply, Expansion)>,
-    pub(super) cold_reads: VecDeque<ColdRead>,
     pub(super) archive_alarms: Vec<String>,
     /// Tiered logs that have committed a block in this turn, and so may propose their next change.
     committed_tiers: Vec<GroupId>,

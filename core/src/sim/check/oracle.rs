@@ -274,7 +274,7 @@ impl Oracle {
             self.ledgers[node].track_rebuild(shard.rafts());
         }
         for (replica, group) in self.replicas[node].iter_mut().zip(&self.groups) {
-            if replica.summary.is_some() && !shard.has_replica(*group) {
+            if replica.summary.is_some() && !shard.query().has_replica(*group) {
                 *replica = Replica::default();
             }
         }

@@ -43,6 +43,7 @@ pub(crate) struct Operator {
 /// A process's pending reports to the catalog.
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
+    pub(crate) unsent: Vec<Report>,
     applied: Option<u64>,
     settled: Vec<(GroupId, Settled)>,
 }
@@ -236,8 +237,12 @@ impl World<'_> {
         if self.in_burst && (self.now < operator.cut_until[node] || operator.rng.one_in(3)) {
             return;
         }
-        let Reports { applied, settled } = &mut process.reports;
-        for report in process.shard.take_reports() {
+        let Reports {
+            unsent,
+            applied,
+            settled,
+        } = &mut process.reports;
+        for report in unsent.drain(..) {
             match report {
                 Report::Applied(revision) => *applied = Some(revision),
                 Report::Settled(group, block) => settled.push((group, block)),

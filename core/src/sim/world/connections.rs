@@ -52,7 +52,7 @@ impl World<'_> {
             .process
             .as_mut()
             .expect("the process is running");
-        let peers = process.shard.linked_nodes();
+        let peers = process.shard.query().linked_nodes();
         let dropped: Vec<_> = process
             .links
             .extract_if(.., |link| !peers.contains(&link.id))

@@ -86,7 +86,7 @@ impl World<'_> {
             } => {
                 self.marks.segment_rolls += u64::from(position == 0 && number > 0);
                 let target = Target::File(Source::Segment { group, number });
-                let link = self.process(node).shard.link_of(write);
+                let link = self.process(node).shard.query().link_of(write);
                 let packed = PackWrite {
                     write,
                     segment: (group, number),

@@ -10,7 +10,7 @@ use super::{DueTime, Ending, Event, World, all_groups};
 use crate::id::Nanos;
 use crate::log::recovery::DiskFault;
 use crate::router::Router;
-use crate::shard::{OpenError, Shard, Source};
+use crate::shard::{self, Effects, OpenError, Setup, Shard, Source};
 use crate::sim::check::trims;
 use crate::sim::report::trace::Lane;
 use crate::sim::rng::hash;
@@ -52,6 +52,14 @@ impl World<'_> {
         }
         config.shard = self.shard;
         config.retention = trims::retention(&self.burst_swarm, &self.groups);
+        let (timeout_min, timeout_max) = Shard::ELECTION_TIMEOUTS;
+        let setup = Setup {
+            has_short_turns: self.burst_swarm.defers_upkeep(),
+            election_timeouts: (timeout_min, self.timeout_max.unwrap_or(timeout_max)),
+            read_lease: self.burst_swarm.read_lease(),
+            link_share: self.burst_swarm.link_share(),
+            ..Setup::default()
+        };
         let misread = self.misread(node);
         let Self {
             rng, nodes, swarm, ..
@@ -87,6 +95,7 @@ impl World<'_> {
             &self.placement,
             topology,
             swarm.shape,
+            setup,
             &mut read,
         );
         let mut shard = match opened {
@@ -102,15 +111,8 @@ impl World<'_> {
                 return;
             }
         };
-        shard.enable_read_leases(self.burst_swarm.read_lease());
-        if self.burst_swarm.defers_upkeep() {
-            shard.defer_upkeep();
-        }
-        shard.link_journal_files(self.burst_swarm.link_share());
-        shard.set_read_cache_size(self.burst_swarm.read_cache_size());
-        if let Some(max) = self.timeout_max {
-            shard.bound_election_timeout(Shard::ELECTION_TIMEOUTS.0, max);
-        }
+        let cache_size = shard::Event::ReadCacheSize(self.burst_swarm.read_cache_size());
+        shard.step_event(clock.local(self.now), cache_size, &mut Effects::default());
         if self.skips_pre_vote {
             shard.disable_pre_vote();
         }

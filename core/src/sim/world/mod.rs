@@ -7,6 +7,7 @@ pub(crate) mod clock;
 mod connections;
 pub(crate) mod disk;
 mod effects;
+mod host;
 mod lifecycle;
 pub(crate) mod link;
 pub(crate) mod network;

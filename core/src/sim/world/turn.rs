@@ -10,12 +10,12 @@ use crate::frame::refusal::Refusal;
 use crate::frame::v2::Received;
 use crate::frame::{Lane, OwnedFrame};
 use crate::id::{ConnectionId, Nanos, NodeId};
-use crate::shard::{Input, Shortage};
+use crate::shard::{Event, Input, Shortage};
 use crate::sim::check::trims;
 use crate::sim::report::trace::{self, Standing};
 
 /// The process crashed, which aborts its turn.
-struct Crashed;
+pub(super) struct Crashed;
 
 impl World<'_> {
     pub(crate) fn on_turn(&mut self, node: Party) {
@@ -96,6 +96,7 @@ impl World<'_> {
         // Nothing arrived meanwhile, so reuse the allocation.
         self.process(node).inbox = inbox;
         self.step(node, Input::TurnEnd)?;
+        self.serve_requests(node)?;
         self.perform(node)
     }
 
@@ -145,7 +146,7 @@ impl World<'_> {
     }
 
     /// Calls the process at its local time, then checks the invariants.
-    fn checked(
+    pub(super) fn checked(
         &mut self,
         node: Party,
         call: impl FnOnce(Nanos, &mut Process),
@@ -315,9 +316,7 @@ impl World<'_> {
                     "topology",
                     format_args!("revision {}", topology.revision),
                 );
-                self.checked(node, |now, it| {
-                    it.shard.set_topology(now, topology, &mut it.effects)
-                })?;
+                self.tell(node, Event::Topology(topology))?;
                 self.update_links(node);
                 Ok(())
             }
@@ -381,9 +380,7 @@ impl World<'_> {
         let refused: Option<Refusal> = loop {
             match assembler.next_any() {
                 Ok(Some(Received::V2(message))) => {
-                    self.checked(node, |now, it| {
-                        it.shard.step_v2(now, connection, &message, &mut it.effects)
-                    })?;
+                    self.tell(node, Event::Message(connection, &message))?;
                 }
                 Ok(Some(Received::V1(frame))) => {
                     self.trace.mix(u64::from(frame.header.body_sum));

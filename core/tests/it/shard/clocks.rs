@@ -39,7 +39,7 @@ fn dates(cluster: &mut Cluster, node: usize) -> (Option<Dates>, u64) {
     let (now, it) = (cluster.now, &mut cluster.nodes[node]);
     let right = 1_800_000_000_000 + now.0 / 1_000_000;
     let own = right.saturating_add_signed(it.clock_error.unwrap() * 1000);
-    let clocks = it.call(|shard, _, _| shard.take_clocks()).unwrap();
+    let clocks = it.clocks.take().unwrap();
     (clocks.dates(now, id(node), own, &ids(&[0, 1, 2])), right)
 }
 

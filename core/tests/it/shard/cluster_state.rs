@@ -2,7 +2,7 @@
 
 use ringwood_core::frame::v2::ClusterState;
 use ringwood_core::id::GroupId;
-use ringwood_core::shard::{Effect, Shape};
+use ringwood_core::shard::{Effect, Event, Shape};
 use ringwood_core::topology::Level;
 
 use crate::support::Cluster;
@@ -23,7 +23,7 @@ fn tell(cluster: &mut Cluster, node: usize, identity: u64, access_revision: u64)
         identity,
         access_revision,
     };
-    cluster.nodes[node].call(|shard, now, effects| shard.learn(now, state, effects));
+    cluster.nodes[node].tell(Event::Learn(state));
 }
 
 #[test]
@@ -39,11 +39,7 @@ fn a_node_that_holds_a_record_knows_of_earlier_revocations_even_after_a_crash() 
         cluster.send_append(leader, log, (77, 0), b"secret");
         cluster.run(seed as usize % 6);
         let check = |cluster: &Cluster| {
-            let state = cluster.nodes[follower]
-                .shard
-                .as_ref()
-                .unwrap()
-                .cluster_state();
+            let state = cluster.nodes[follower].query().cluster_state();
             assert!(
                 size(cluster) == before || state.access_revision == 9,
                 "seed {seed}"
@@ -66,7 +62,7 @@ fn a_peer_that_was_down_learns_of_a_revocation_in_the_handshake() {
     cluster.fill(log, 1..2);
     cluster.restart(follower);
     cluster.assert_holds(follower, log, 0..2);
-    let state = cluster.nodes[follower].call(|shard, _, _| shard.cluster_state());
+    let state = cluster.nodes[follower].query().cluster_state();
     assert_eq!(state.access_revision, 9);
 }
 
@@ -87,7 +83,7 @@ fn a_node_of_another_cluster_gets_no_record_and_announces_nothing() {
         cluster.fill(log, 1..3);
         cluster.run(1000);
         assert_eq!(size(&cluster), before);
-        let state = cluster.nodes[leader].call(|shard, _, _| shard.cluster_state());
+        let state = cluster.nodes[leader].query().cluster_state();
         assert_eq!((state.identity, state.access_revision), (7, 0));
     }
 }

@@ -1,6 +1,7 @@
 //! A node whose certificate has expired leads no log that another node can take.
 
 use ringwood_core::id::GroupId;
+use ringwood_core::shard::Event;
 
 use crate::support::{Cluster, id};
 
@@ -10,7 +11,7 @@ const GROUP: GroupId = GroupId(1);
 fn leaders(cluster: &mut Cluster, expired: &[usize]) -> Vec<usize> {
     let period = |_| {
         for node in expired {
-            cluster.nodes[*node].call(|it, now, out| it.on_certificate_expired(now, out));
+            cluster.nodes[*node].tell(Event::CertificateExpired);
         }
         cluster.run(100);
         cluster.leader(GROUP)

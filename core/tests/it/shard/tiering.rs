@@ -18,7 +18,7 @@ use ringwood_core::archive::{
 use ringwood_core::client::{AskError, FetchRequest, FetchedBlocks, Isolation, Options};
 use ringwood_core::frame::code::ReadMode;
 use ringwood_core::id::{GroupId, Nanos, Offset};
-use ringwood_core::shard::{ColdResult, Shape, Shortage};
+use ringwood_core::shard::{ColdResult, Event, Shape, Shortage};
 use ringwood_core::topology::{Archive, ArchiveUse, Level, Retention};
 
 use super::clocks::MONTH;
@@ -86,7 +86,12 @@ impl State {
     }
 
     fn tier(&self, node: usize) -> Option<Tier> {
-        self.cluster.nodes[node].shard.as_ref()?.tiers().pop()
+        self.cluster.nodes[node]
+            .shard
+            .as_ref()?
+            .query()
+            .tiers()
+            .pop()
     }
 
     fn check_start(&self, start: u64) {
@@ -363,7 +368,7 @@ impl World {
     async fn serve(&self, node: usize) {
         loop {
             let read = self
-                .until(|it| it.cluster.nodes[node].shard.as_mut()?.take_cold_read())
+                .until(|it| it.cluster.nodes[node].cold_reads.pop_front())
                 .await;
             let host = Node(self, node);
             let result = match Chain::new(&host, read.archived.head, read.archived.start)
@@ -375,8 +380,7 @@ impl World {
                 Err(Error::Request(())) => ColdResult::Unavailable,
             };
             self.state().cold_count += usize::from(matches!(result, ColdResult::Blocks(_)));
-            self.state().cluster.nodes[node]
-                .call(|it, now, out| it.finish_cold_read(now, &read, result, out));
+            self.state().cluster.nodes[node].tell(Event::ColdRead(&read, result));
         }
     }
 }
@@ -436,7 +440,7 @@ impl Host for Node<'_> {
     }
 
     fn offer(&self, offer: Offer) {
-        self.0.state().cluster.nodes[self.1].call(|it, now, out| it.offer(now, GROUP, offer, out));
+        self.0.state().cluster.nodes[self.1].tell(Event::Offer(GROUP, offer.into()));
     }
 }
 
@@ -579,15 +583,10 @@ fn offer(
         cluster.leader(GROUP),
         Offer::Object(Head { last, previous }),
     );
-    cluster.nodes[leader].call(|it, now, out| it.offer(now, GROUP, offer, out));
+    cluster.nodes[leader].tell(Event::Offer(GROUP, offer.into()));
     cluster.run(2500);
     let leader = cluster.leader(GROUP);
-    let tier = cluster.nodes[leader]
-        .shard
-        .as_ref()
-        .unwrap()
-        .tiers()
-        .remove(0);
+    let tier = cluster.nodes[leader].query().tiers().remove(0);
     let part = cluster.nodes[leader].observe().log_sizes[0].archived;
     let local_start = part.map_or(tier.start(), |it| it.local_start);
     (

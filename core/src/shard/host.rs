@@ -1,0 +1,158 @@
+//! What passes between a shard and its host, beyond the released [`Input`](super::Input) and
+//! [`Effect`](super::Effect). Hosts match [`Request`] without a wildcard, and the simulator also [`Event`], so
+//! a new variant does not compile until each has decided what to do with it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::upkeep::Need;
+use super::{ColdRead, ColdResult, DeferredReply, Effects, LoadId, ReadBuffer, Shard};
+use crate::archive::{Import, ImportError, Imported, Offer};
+use crate::clocks::Clocks;
+use crate::frame::code::RefusedReason;
+use crate::frame::{Lane, v2};
+use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
+use crate::log::block::expand::Expansion;
+use crate::topology::{Report, Topology};
+
+/// An input of [`Shard::step_event`].
+#[derive(Debug)]
+pub enum Event<'a> {
+    /// A version 2 message on an accepted connection.
+    Message(ConnectionId, &'a v2::Message),
+    /// Like `Input::Loaded`, for a result in several slices or in larger buffers.
+    Loaded(LoadId, &'a ReadBuffer),
+    /// A peer has refused a link, with this code and text. The host has closed the link.
+    LinkRefused(NodeId, Lane, Option<RefusedReason>, &'a str),
+    /// A topology that the node has stored durably.
+    Topology(Arc<Topology>),
+    /// What another thread of the node knows. Unlike a topology, it need not be stored yet.
+    Learn(v2::ClusterState),
+    /// Due at least once a second while the node's certificate has expired. The shard hands over its logs.
+    CertificateExpired,
+    /// Balance leaders at once, including logs that were transferred explicitly.
+    Rebalance,
+    /// A new limit for the read cache, which starts at `Shape::read_cache_size_min`.
+    ReadCacheSize(usize),
+    /// The file system cannot link journal files, so all segments are copied from now on.
+    CannotLink,
+    /// Answers [`Request::Expand`]. `None` tells the client to retry.
+    Expanded(DeferredReply, Option<Bytes>),
+    /// Answers [`Request::ColdRead`].
+    ColdRead(&'a ColdRead, ColdResult),
+    /// A result of the archiver. It is committed if it still applies.
+    Offer(GroupId, Box<Offer>),
+    /// Replaces the alarms about the archive in this shard's status.
+    ArchiveAlarms(Vec<String>),
+    /// Append as many of a backup's blocks as there is room for.
+    Import(&'a Import, &'a [u8]),
+}
+
+/// Work or news for the host.
+#[derive(Debug)]
+pub enum Request {
+    /// Run the expansion that a fetch waits for.
+    Expand(DeferredReply, Expansion),
+    /// Read the archived blocks that a fetch waits for.
+    ColdRead(Box<ColdRead>),
+    /// The result of an [`Event::Import`]. Each has one, in order.
+    Imported(Result<Imported, ImportError>),
+    /// Pass this on to the catalog.
+    Report(Report),
+    /// The peer only needs wire version 1. Dial it again at once.
+    Redial(NodeId, Lane),
+    /// Tell the operator why this peer refuses links.
+    Refused(NodeId, String),
+    /// This node has lost its history, and the shard has stopped serving. Stop the node permanently.
+    Exclude(String),
+    /// The readings of the peers' clocks, about once a second.
+    Clocks(Box<Clocks>),
+    /// This node has gained (true) or lost the leadership of a log. Only the latest change is kept.
+    Leadership(GroupId, Term, bool),
+}
+
+#[doc(hidden)]
+impl Shard {
+    /// Like [`step`](Self::step), for an event.
+    pub fn step_event(&mut self, now: Nanos, event: Event<'_>, effects: &mut Effects) {
+        let need = match event {
+            Event::Message(_, v2::Message::FollowerTimes(_))
+            | Event::ReadCacheSize(_)
+            | Event::CannotLink
+            | Event::Expanded(..)
+            | Event::ArchiveAlarms(_) => Need::ShortTurn,
+            _ => Need::Visit,
+        };
+        self.enter_for(need, now, effects, |shard| shard.on_event(event));
+    }
+
+    /// The host takes all requests after each turn, before it performs the effects.
+    #[inline]
+    pub fn take_request(&mut self) -> Option<Request> {
+        if !self.cx.requests.is_empty() {
+            self.cx.requests.pop_front()
+        } else if std::mem::take(&mut self.peers.has_clock_news) {
+            Some(Request::Clocks(Box::new(self.cx.clocks.clone())))
+        } else if self.replicas.leadership.is_empty() {
+            None
+        } else {
+            let (group, (term, is_leader)) = self.replicas.leadership.pop_first()?;
+            Some(Request::Leadership(group, term, is_leader))
+        }
+    }
+
+    fn on_event(&mut self, event: Event<'_>) {
+        match event {
+            Event::Message(connection, message) => self.on_v2(connection, message),
+            Event::Loaded(load, read) => self.reader().on_loaded(load, read),
+            Event::LinkRefused(peer, lane, code, why) => self.on_refused(peer, lane, code, why),
+            Event::Topology(topology) => {
+                let old = std::mem::replace(&mut self.cx.topology, topology);
+                self.peers().follow_topology(&old);
+                if self.is_open() {
+                    self.reconcile();
+                }
+                self.cx.deadline = self.cx.now;
+            }
+            Event::Learn(state) => self.peers().learn(state),
+            Event::CertificateExpired if !self.is_open() => {}
+            Event::CertificateExpired => self.peers().report_expired_certificate(),
+            Event::Rebalance => {
+                self.replication.balancer.force(self.cx.now);
+                self.cx.deadline = self.cx.now;
+            }
+            Event::ReadCacheSize(size) => self.reader.set_cache_limit(size),
+            Event::CannotLink => self.storage.set_link_share(None),
+            Event::Expanded(reply, blocks) => {
+                let payload = blocks.map(|it| [it].into_iter().collect());
+                (self.cx.effects).push(reply.into_effect(payload, &mut self.cx.encoder));
+            }
+            Event::ColdRead(read, result) => self.requests().on_cold_read(read, result),
+            Event::Offer(group, offer) => self.requests().on_offer(group, *offer),
+            Event::ArchiveAlarms(alarms) => self.requests.archive_alarms = alarms,
+            Event::Import(import, blocks) => {
+                let result = self.requests().import(import, blocks);
+                self.cx.ask(Request::Imported(result));
+            }
+        }
+    }
+
+    fn on_refused(&mut self, peer: NodeId, lane: Lane, code: Option<RefusedReason>, why: &str) {
+        let level = self.cx.topology.level;
+        if code == Some(RefusedReason::UnexpectedKind) && self.peers.downgrade(peer, lane, level) {
+            return self.cx.ask(Request::Redial(peer, lane));
+        }
+        // Temporary, as when one of the two has an older topology.
+        if code == Some(RefusedReason::Overloaded) {
+            return;
+        }
+        self.peers.liveness.on_refusal(self.cx.now, peer, why);
+        self.cx.ask(Request::Refused(peer, why.into()));
+        if code == Some(RefusedReason::WrongIncarnation)
+            && let Some(why) = self.peers().on_wrong_incarnation(peer)
+        {
+            self.cx.ask(Request::Exclude(why));
+        }
+    }
+}

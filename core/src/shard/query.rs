@@ -1,0 +1,118 @@
+//! What a host may read from a shard. Nothing here changes the shard.
+
+use super::observe::{Election, Timings};
+use super::{JournalLink, SegmentWriteId, Shard, storage};
+use crate::archive::Tier;
+use crate::frame::v2::ClusterState;
+use crate::id::{GroupId, Nanos, NodeId};
+use crate::topology::{ReplicaEnd, ReplicaSummary};
+
+#[derive(Clone, Copy, Debug)]
+pub struct Query<'a>(&'a Shard);
+
+impl Shard {
+    #[doc(hidden)]
+    pub fn query(&self) -> Query<'_> {
+        Query(self)
+    }
+}
+
+impl<'a> Query<'a> {
+    /// Whether this shard keeps a replica of the log.
+    pub fn has_replica(self, group: GroupId) -> bool {
+        self.0.replicas.groups.find(group).is_some()
+    }
+
+    /// The number of logs on this shard; 0 while the cluster still writes the formats of 0.1.0.
+    pub fn upgraded_log_count(self) -> usize {
+        self.0.replicas.groups.len() * usize::from(self.0.cx.topology.has_catalog())
+    }
+
+    /// The link that an [`Effect::SegmentWrite`](super::Effect::SegmentWrite) must create along with its file.
+    pub fn link_of(self, write: SegmentWriteId) -> Option<JournalLink> {
+        let (file, size) = self.0.storage.link_of(write)?;
+        let slot = self.0.cx.shape.ring.slot_of(file);
+        Some(JournalLink { slot, size })
+    }
+
+    /// The slot that the journal enters next, once it is clear that the open file will not be linked. If
+    /// that slot gets a new file, the caller should fill it with zeros beforehand.
+    pub fn slot_to_fill(self) -> Option<u32> {
+        storage::slot_after_copied_file(&self.0.replicas)
+    }
+
+    /// The nodes that share a log with this shard, in ascending order. The caller links to these.
+    pub fn linked_nodes(self) -> &'a [NodeId] {
+        self.0.peers.nodes()
+    }
+
+    /// What the shard knows from its topology, its peers and [`Event::Learn`](super::Event::Learn).
+    #[inline]
+    pub fn cluster_state(self) -> ClusterState {
+        self.0.peers.cluster_state()
+    }
+
+    /// The latest elections that this shard has won, oldest first.
+    pub fn recent_elections(self, now: Nanos) -> Vec<Election> {
+        self.0.cx.elections.recent(now)
+    }
+
+    /// Where the time of this leader's appends has gone.
+    pub fn timings(self) -> Timings {
+        self.0.cx.stages.timings.clone()
+    }
+
+    /// The tiered logs that this shard leads, except those with objects in another archive than its own.
+    pub fn tiers(self) -> Vec<Tier> {
+        let (groups, topology) = (&self.0.replicas.groups, &self.0.cx.topology);
+        let tiers = groups.slots().into_iter().filter_map(|slot| {
+            let group = &groups[slot];
+            let archived = group.archived().copied();
+            let is_current = archived
+                .is_none_or(|it| it.head.last.generation() == topology.archive_generation());
+            (group.log().tiering.has_been_on() && group.is_established() && is_current).then(|| {
+                let from = archived.map_or(group.start().0, |it| it.end());
+                let (cx, members) = (&self.0.cx, group.raft().membership());
+                Tier {
+                    group: group.id(),
+                    log: group.log().clone(),
+                    archive: topology.archive.as_ref().map_or(0, |it| it.id),
+                    origin: topology.archive_origin(),
+                    archived,
+                    dates: cx
+                        .time()
+                        .and_then(|own| cx.clocks.dates_in(cx.now, cx.config.me, own, members)),
+                    pending: from..group.end_offset().0,
+                    pending_size: group.unarchived_size(),
+                    is_urgent: self.0.requests.wanted_local_start(slot).0 > from,
+                }
+            })
+        });
+        tiers.collect()
+    }
+
+    /// The state of every replica on this shard.
+    pub fn replica_summaries(self) -> Vec<ReplicaSummary> {
+        let stalls = self.0.replication.has_stalled_disk(self.0.cx.now);
+        let groups = self.0.replicas.groups.iter();
+        groups
+            .map(|group| ReplicaSummary {
+                group: group.id(),
+                size: group.segments().size()
+                    + group
+                        .tail()
+                        .size_between(group.segmented(), group.raft().last()),
+                commit: group.raft().commit(),
+                is_leader: group.raft().is_leader(),
+                is_healthy: !group.is_stopped() && !group.raft().doubt().is_any(),
+                stalls,
+                end: group.raft().leader().is_none().then(|| ReplicaEnd {
+                    term: group.tail().last_term(),
+                    index: group.tail().last_index(),
+                    offset: group.tail().next_offset().0,
+                }),
+                has_open_transaction: !group.producers().state().transactions.open.is_empty(),
+            })
+            .collect()
+    }
+}
