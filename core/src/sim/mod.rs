@@ -13,7 +13,7 @@
 //! | `world` | the event queue, and models of the machines and the network |
 //! | `faults` | process, network and disk faults; an operator who changes logs and members |
 //! | `clients` | model producers and readers, and a host for the real client |
-//! | `second_pass` | repeats the first burst with real clients beside the model ones |
+//! | `second_pass` | repeats the first burst with real clients, or with an archive, a restore and revocations |
 //! | `check` | the invariants |
 //! | `report` | failures, coverage counters and the trace |
 //! | `requests` | the catalog's request path, in a cluster of its own |
@@ -365,7 +365,7 @@ fn begin_audit(world: &mut World<'_>) {
                     .topology()
                     .logs_of(world.nodes[node].id, world.shard);
                 held.map(|(group, _)| group)
-                    .filter(|group| *group != CATALOG)
+                    .filter(|group| *group != CATALOG && Some(*group) != world.restored_log())
                     .collect()
             }
         };
@@ -425,6 +425,8 @@ enum Phase {
     Convergence,
     /// Every node is connected to every other.
     Links,
+    /// The restore has ended, if there is one.
+    Restore,
     /// Every replica's log was read.
     Audits,
 }
@@ -453,6 +455,7 @@ impl Phase {
                 let mut links = processes.flat_map(|process| &process.links);
                 links.all(|link| link.stream().is_some())
             }
+            Self::Restore => !world.is_restoring(),
             Self::Audits => readers(world)
                 .filter(|reader| reader.is_audit())
                 .all(Reader::is_done),

@@ -1,4 +1,5 @@
-//! Repeats a run's first burst on a new cluster, with real clients beside the model clients.
+//! Repeats a run's first burst on a new cluster, with real clients beside the model clients, or with the services
+//! of a node's other threads: an archive, a restore and revocations.
 //!
 //! The first pass is independent of this one. A change to the client therefore does not invalidate the seeds
 //! that are recorded for bugs of the nodes. The clock, the trace and the coverage counters continue.
@@ -7,7 +8,7 @@ use super::plan::schedule;
 use super::plan::swarm::Swarm;
 use super::report::trace::{Lane, Trace};
 use super::world::World;
-use super::{audit, heal, run_until};
+use super::{HEAL_SPAN, Phase, audit, heal, run_until, wait_for};
 use crate::id::Nanos;
 
 /// Limit on both the minimum latency and its jitter. The client allows one second for the two round trips of
@@ -17,9 +18,31 @@ const DELAY_MAX: Nanos = Nanos::from_millis(100);
 /// With the real clients added, a shorter pause between appends could outrun a replica that is catching up.
 const APPEND_EVERY_MIN: Nanos = Nanos::from_millis(2);
 
-/// Two seeds in seven have a second pass. The other choices by seed use divisors coprime to 7.
-fn has_second_pass(swarm: &Swarm) -> bool {
+/// Retention is checked once a second, and the archiver acts on the result.
+const ARCHIVE_SPAN: Nanos = Nanos::from_millis(3_000);
+
+/// Two seeds in seven have real clients. The other choices by seed use divisors coprime to 7.
+fn has_real_clients(swarm: &Swarm) -> bool {
     swarm.seed % 7 < 2 && swarm.fault_count > 0
+}
+
+/// The services need a catalog.
+fn has_services(swarm: &Swarm) -> bool {
+    swarm.seed % 7 == 2 && swarm.has_changes()
+}
+
+fn for_services(swarm: &Swarm) -> Swarm {
+    Swarm {
+        // Objects expire by wall clocks, whose skew exceeds the age limits of a run.
+        retained_age_s: 0,
+        retained_size: [swarm.retained_size, 30_000][(swarm.seed / 14 % 2) as usize],
+        // No record may overtake a revocation, as with TCP. Connections still break.
+        drop_per_mille: 0,
+        reorder_per_mille: 0,
+        retransmit: true,
+        queue_size_max: usize::MAX,
+        ..swarm.clone()
+    }
 }
 
 /// Replaces `world`, whose first pass with the options `swarm` has ended, and runs the second pass if any.
@@ -27,9 +50,15 @@ pub(super) fn run(world: &mut World<'_>, swarm: &Swarm) {
     let Some(mut burst) = schedule::bursts(swarm)
         .into_iter()
         .next()
-        .filter(|_| has_second_pass(swarm))
+        .filter(|_| has_real_clients(swarm) || has_services(swarm))
     else {
         return;
+    };
+    let has_services = has_services(swarm);
+    let swarm = if has_services {
+        &for_services(swarm)
+    } else {
+        swarm
     };
     let swarm = Swarm {
         // The client relies on TCP: a duplicate of a refused attempt could be stored.
@@ -44,10 +73,15 @@ pub(super) fn run(world: &mut World<'_>, swarm: &Swarm) {
     let trace = std::mem::replace(&mut world.trace, Trace::new(None));
     *world = World::new(swarm, trace);
     (world.now, world.marks) = (start, marks);
+    let with = if has_services {
+        "services"
+    } else {
+        "real clients"
+    };
     world.trace.emit(
         Lane::World,
         "pass",
-        format_args!("a new cluster starts, with real clients"),
+        format_args!("a new cluster starts, with {with}"),
     );
     if world.swarm.has_changes() {
         world.add_operator();
@@ -55,7 +89,10 @@ pub(super) fn run(world: &mut World<'_>, swarm: &Swarm) {
         world.history.tokens = None;
     }
     world.begin();
-    world.add_real_clients();
+    match has_services {
+        true => world.add_services(),
+        false => world.add_real_clients(),
+    }
     burst
         .faults
         .iter_mut()
@@ -63,6 +100,10 @@ pub(super) fn run(world: &mut World<'_>, swarm: &Swarm) {
     world.begin_burst(&burst);
     run_until(world, start.after(burst.until));
     heal(world, world.marks.acked);
+    if has_services {
+        wait_for(world, HEAL_SPAN, Phase::Restore);
+        run_until(world, world.now.after(ARCHIVE_SPAN));
+    }
     audit(world);
 }
 
@@ -81,7 +122,7 @@ mod tests {
             "ok, the end is",
             "past the end",
         ];
-        for swarm in (0..100).map(Swarm::new).filter(has_second_pass) {
+        for swarm in (0..100).map(Swarm::new).filter(has_real_clients) {
             let mut last_at = Nanos(0);
             let mut note = |record: &Record<'_>| {
                 assert!(std::mem::replace(&mut last_at, record.at) <= record.at);
@@ -89,6 +130,34 @@ mod tests {
                     && let Some(text) = record.text.to_string().strip_prefix("real client")
                 {
                     missing.retain(|it| !text.contains(it));
+                }
+            };
+            let report = sim::run(&swarm, Some(&mut note)).unwrap();
+            if missing.is_empty() {
+                return assert_eq!(sim::run(&swarm, None), Ok(report));
+            }
+        }
+        panic!("no seed had {missing:?}");
+    }
+
+    #[test]
+    fn a_restore_can_end_after_the_burst() {
+        assert_eq!(sim::run(&Swarm::new(730), None).err(), None);
+    }
+
+    #[test]
+    fn services_do_every_kind_of_work_and_replay_exactly() {
+        let mut missing = vec![
+            "offers an object",
+            "offers an expiry",
+            "reads the archive",
+            "has restored a log",
+            "learns of a revocation",
+        ];
+        for swarm in (0..1000).map(Swarm::new).filter(has_services) {
+            let mut note = |record: &Record<'_>| {
+                if record.kind == "service" {
+                    missing.retain(|it| record.text.to_string() != *it);
                 }
             };
             let report = sim::run(&swarm, Some(&mut note)).unwrap();

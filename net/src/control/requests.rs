@@ -9,7 +9,9 @@ use bytes::Bytes;
 use ringwood_core::catalog::access::{Need, Principal, Resource, Right, UserReply};
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Operation, OperationState, Overview, Refusal};
-use ringwood_core::frame::v2::{CALL_REPLY_SIZE_MAX, Call, CallReply, Message, VERSION_5, VERSION_6};
+use ringwood_core::frame::v2::{
+    CALL_REPLY_SIZE_MAX, Call, CallReply, Message, VERSION_5, VERSION_6,
+};
 use ringwood_core::lease::{LeaseInfo, Until};
 use ringwood_core::topology::{CATALOG, Level};
 use serde::Serialize;

@@ -9,11 +9,16 @@ mod members;
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use self::members::Disks;
+use super::archive::{Backup, KeptBlocks};
 use super::journal::{self, Appended, Content};
 use super::ledger::Ledger;
 use super::trims::TrimHistory;
 use crate::id::{GroupId, Index, Nanos, NodeId, Term};
+use crate::log::block::Block;
+use crate::log::producers::SEQUENCE_RESTORED;
 use crate::log::{Base, Store};
 use crate::raft::{Configuration, Faults, Raft, Role, invariants};
 use crate::shard::Shard;
@@ -51,6 +56,8 @@ struct GroupRecord {
     producers: BTreeMap<u64, (u32, u64)>,
     /// The history of the log's start offset.
     trim_history: TrimHistory,
+    /// Only for a tiered or restored log.
+    blocks: Option<KeptBlocks>,
 }
 
 impl GroupRecord {
@@ -72,7 +79,14 @@ impl GroupRecord {
         let committed = self.contents.remove(&(index, sum));
         self.trim_history
             .on_commit(index, committed.as_ref(), marks);
-        for append in committed.into_iter().flat_map(|content| content.appends) {
+        let trim = committed.as_ref().and_then(|it| it.trim);
+        if let Some(blocks) = &mut self.blocks
+            && let Some(archived) = blocks.on_commit(index, sum, trim)
+        {
+            self.trim_history.on_archived(index, archived, marks);
+        }
+        let appends = committed.into_iter().flat_map(|content| content.appends);
+        for append in appends.filter(|it| it.sequence != SEQUENCE_RESTORED.0) {
             let Appended {
                 producer,
                 epoch,
@@ -216,6 +230,9 @@ impl Oracle {
             .collect();
         self.ledgers[node].on_store(store.write, store.opens_life, read);
         for bytes in &store.runs {
+            if self.records.iter().any(|it| it.blocks.is_some()) {
+                self.keep_written(bytes);
+            }
             for content in journal::contents(bytes) {
                 let group = self.group(content.group.0);
                 let record = &mut self.records[group];
@@ -225,6 +242,30 @@ impl Oracle {
                 }
             }
         }
+    }
+
+    /// Keeps the blocks of a log that has none yet. With a backup, the log is restored from that.
+    pub(crate) fn keep_blocks(&mut self, group: GroupId, backup: Option<Backup>) {
+        let group = self.group(group.0);
+        if backup.is_some() {
+            self.records[group].trim_history.allow_trims();
+        }
+        self.records[group].blocks = Some(KeptBlocks::new(backup));
+    }
+
+    fn keep_written(&mut self, batch: &[u8]) {
+        for block in journal::items(batch).filter_map(|it| Block::check(it).ok()) {
+            let group = self.group(block.header().group.0);
+            if let Some(blocks) = &mut self.records[group].blocks {
+                blocks.on_written(&block);
+            }
+        }
+    }
+
+    /// The committed blocks of records of a log whose blocks are kept.
+    pub(crate) fn record_blocks(&self, group: GroupId) -> &[Bytes] {
+        let blocks = self.records[self.group(group.0)].blocks.as_ref();
+        &blocks.expect("its blocks are kept").records
     }
 
     /// Records the end of a node's process.
@@ -375,7 +416,7 @@ impl Oracle {
             "a replica starts at {start} despite a committed trim to {least}"
         );
         assert!(
-            trim_history.is_start(start),
+            trim_history.is_local_start(start),
             "no committed trim starts the log at {start}"
         );
     }

@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::journal::{Appended, Content};
+use crate::archive::Archived;
+use crate::clocks::Dates;
 use crate::frame::client::{ArchivedTrimReply, TrimRequest};
 use crate::frame::code::TrimOutcome;
 use crate::id::{GroupId, Index, Nanos, UnixSeconds};
@@ -26,6 +28,9 @@ const MONTH: u64 = 30 * 86_400;
 pub(crate) struct TrimHistory {
     /// The index and new start offset of each effective trim, both ascending.
     moves: Vec<(Index, u64)>,
+    /// The same for the first offset on the disks, which is later once the log has archived records.
+    local_moves: Vec<(Index, u64)>,
+    archived: Option<Archived>,
     /// Committed appends with their first offsets. Empty in runs without trimming.
     appends: Vec<(u64, Appended)>,
     end_offset: u64,
@@ -57,18 +62,15 @@ impl TrimHistory {
             return;
         };
         if let Some(start) = content.trim {
-            assert!(
-                self.is_kept,
-                "a log is trimmed without a request or retention"
-            );
-            assert!(
-                start <= self.end_offset,
-                "a trim beyond the end is committed"
-            );
-            if start > self.latest() {
-                self.moves.push((index, start));
-                marks.trims += 1;
-                marks.trims_retained += u64::from(!self.is_asked);
+            match self.archived {
+                Some(it) => assert!(
+                    start <= it.end(),
+                    "the disks drop records that are not archived"
+                ),
+                None => self.move_start(index, start, marks),
+            }
+            if start > self.start_at(index) {
+                self.local_moves.push((index, start));
             }
         }
         for append in &content.appends {
@@ -76,6 +78,42 @@ impl TrimHistory {
                 self.appends.push((self.end_offset, *append));
             }
             self.end_offset += u64::from(append.record_count);
+        }
+    }
+
+    fn move_start(&mut self, index: Index, start: u64, marks: &mut Marks) {
+        assert!(
+            self.is_kept,
+            "a log is trimmed without a request or retention"
+        );
+        assert!(
+            start <= self.end_offset,
+            "a trim beyond the end is committed"
+        );
+        if start > self.latest() {
+            self.moves.push((index, start));
+            marks.trims += 1;
+            marks.trims_retained += u64::from(!self.is_asked);
+        }
+    }
+
+    /// A restore trims the offsets below its backup's start.
+    pub(crate) fn allow_trims(&mut self) {
+        self.is_kept = true;
+    }
+
+    /// Records a committed change of the log's objects.
+    pub(crate) fn on_archived(&mut self, index: Index, new: Archived, marks: &mut Marks) {
+        let (old, last) = (self.archived.replace(new), new.head.last);
+        let end = old.map_or(self.latest(), |it| it.end());
+        assert!(
+            old.is_some_and(|it| it.head == new.head)
+                || new.head.previous == old.map(|it| it.head.last) && last.first <= end,
+            "an object does not continue its log's archive"
+        );
+        assert!(new.start >= self.latest(), "a log's start offset decreases");
+        if new.start > self.latest() {
+            self.move_start(index, new.start, marks);
         }
     }
 
@@ -95,10 +133,19 @@ impl TrimHistory {
         }
     }
 
-    /// The start offset as of the commit index `commit`.
+    /// The first offset on the disks as of the commit index `commit`.
     pub(crate) fn start_at(&self, commit: Index) -> u64 {
-        let count = self.moves.partition_point(|(index, _)| *index <= commit);
-        count.checked_sub(1).map_or(0, |last| self.moves[last].1)
+        let count = self
+            .local_moves
+            .partition_point(|(index, _)| *index <= commit);
+        count
+            .checked_sub(1)
+            .map_or(0, |last| self.local_moves[last].1)
+    }
+
+    /// Whether `offset` was ever the first on the disks.
+    pub(crate) fn is_local_start(&self, offset: u64) -> bool {
+        offset == 0 || self.local_moves.iter().any(|(_, start)| *start == offset)
     }
 
     /// The start offset after all committed trims.
@@ -143,6 +190,15 @@ pub(crate) fn date(swarm: &Swarm, node: Party, now: Nanos) -> UnixSeconds {
     }
     let period = seconds / [1, 1 + swarm.fault_span.0 / 10_000_000_000][choice as usize % 2];
     UnixSeconds(date - MONTH + (hash(choice) % 3 + period) % 3 * MONTH)
+}
+
+/// Asserts that the time which a node takes from all clocks ignores the one that is a month off.
+pub(crate) fn check_dates(dates: Dates, now: Nanos) {
+    let (right, error) = (START_DATE.0 + now.0 / 1_000_000_000, MONTH / 2);
+    assert!(
+        dates.earliest / 1000 < right + error && dates.latest / 1000 > right - error,
+        "one wrong clock sets a node's time"
+    );
 }
 
 /// May schedule a crash within the next few steps, to interrupt a snapshot installation that has just begun.

@@ -68,7 +68,7 @@ impl Operator {
             .or_insert_with(|| Arc::new(topology.clone()));
     }
 
-    fn choose(&mut self, founding_count: usize) -> Option<Change> {
+    fn choose(&mut self, group_max: usize) -> Option<Change> {
         let (topology, rng) = (self.catalog.topology(), &mut self.rng);
         let nodes: Vec<_> = topology.nodes.keys().copied().collect();
         let [node, other] = [(); 2].map(|()| rng.pick(&nodes).to_string());
@@ -80,7 +80,7 @@ impl Operator {
         let least = if self.allows_small { 1 } else { 3 };
         let options =
             LogOptions::default().replicas(rng.between(least, nodes.len() as u64) as usize);
-        let may_create = topology.next_group.0 as usize <= founding_count + NEW_LOG_COUNT;
+        let may_create = topology.next_group.0 as usize <= group_max;
         Some(match rng.below(20) {
             0 | 1 if may_create => Change::CreateLogs(vec![NEW_LOG.into()], options),
             2 if rng.one_in(3) => Change::DeleteLogs(vec![NEW_LOG.into()]),
@@ -155,7 +155,7 @@ impl World<'_> {
         self.swarm = self.burst_swarm.clone();
     }
 
-    fn operator(&mut self) -> &mut Operator {
+    pub(crate) fn operator(&mut self) -> &mut Operator {
         self.operator.as_mut().expect("the run has changes")
     }
 
@@ -172,14 +172,20 @@ impl World<'_> {
 
     pub(crate) fn operate(&mut self) {
         (0..self.nodes.len()).for_each(|node| self.sync_catalog(node));
-        let (in_burst, founding_count) = (self.in_burst, self.groups.len());
+        // The journal has room for one more log, which may be the restored one.
+        let new_count = if self.services.is_some() {
+            0
+        } else {
+            NEW_LOG_COUNT
+        };
+        let (in_burst, group_max) = (self.in_burst, self.groups.len() + new_count);
         let operator = self.operator();
         operator.is_scheduled = false;
         if let Some((old, is_started)) = operator.lost {
             self.replace_lost(old, is_started);
         } else if in_burst && operator.rng.one_in(20) {
             self.maybe_wipe();
-        } else if in_burst && let Some(change) = operator.choose(founding_count) {
+        } else if in_burst && let Some(change) = operator.choose(group_max) {
             self.try_change(&change);
             self.maybe_revoke();
         }
@@ -277,7 +283,7 @@ impl World<'_> {
 
     /// Returns false if the planner refuses. The planner learns only of lost disks, so that it accepts most
     /// changes.
-    fn try_change(&mut self, change: &Change) -> bool {
+    pub(crate) fn try_change(&mut self, change: &Change) -> bool {
         let operator = self.operator();
         let mut health = Health::default();
         health.down.extend(operator.lost.map(|(old, _)| old));
@@ -294,14 +300,10 @@ impl World<'_> {
         if let Change::CreateLogs(..) = change {
             let (group, log) = topology.logs.last_key_value().expect("it was just created");
             let position = self.oracle.add_log(*group, &log.founders);
-            self.add_client(
-                Role::Producer(Producer::new(
-                    self.clients.len() as u64 + 1,
-                    *group,
-                    position,
-                )),
-                None,
-            );
+            if log.restoring.is_none() {
+                let producer = Producer::new(self.clients.len() as u64 + 1, *group, position);
+                self.add_client(Role::Producer(producer), None);
+            }
         }
         for client in &mut self.clients {
             if let AnyClient::Model(client) = client

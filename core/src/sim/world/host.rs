@@ -3,29 +3,70 @@
 use super::World;
 use super::network::Party;
 use super::turn::Crashed;
+use crate::clocks::Clocks;
 use crate::shard::{Event, Request};
+use crate::sim::check::trims;
 
 impl World<'_> {
     pub(super) fn tell(&mut self, node: Party, event: Event<'_>) -> Result<(), Crashed> {
+        let skipped = match event {
+            Event::Message(..)
+            | Event::LinkRefused(..)
+            | Event::Topology(_)
+            | Event::Learn(_)
+            | Event::ColdRead(..)
+            | Event::Offer(..)
+            | Event::Import(..) => None,
+            Event::ReadCacheSize(_) => Some("it is sent only at the start, before any check"),
+            Event::Loaded(..) => Some("`Input::Loaded` has the same handler"),
+            Event::CertificateExpired | Event::Rebalance => Some("it only hands leadership over"),
+            Event::CannotLink => Some("it only selects copying, which a quarter of the seeds use"),
+            Event::Expanded(..) => Some("no client stores Kafka batches"),
+            Event::ArchiveAlarms(_) => Some("it only changes the text of a status"),
+        };
+        if let Some(reason) = skipped {
+            unreachable!("{event:?} is not simulated: {reason}");
+        }
         self.checked(node, |now, it| {
             it.shard.step_event(now, event, &mut it.effects)
         })
     }
 
-    pub(super) fn serve_requests(&mut self, node: Party) -> Result<(), Crashed> {
+    pub(super) fn serve_requests(&mut self, node: Party) {
         while let Some(request) = self.process(node).shard.take_request() {
             match request {
                 Request::Report(report) => self.process(node).reports.unsent.push(report),
-                // Only the node's control thread uses these.
-                Request::Clocks(_) | Request::Leadership(..) => {}
-                Request::Expand(..)
-                | Request::ColdRead(_)
-                | Request::Imported(_)
-                | Request::Redial(..)
-                | Request::Refused(..)
-                | Request::Exclude(_) => unreachable!("nothing here causes {request:?}"),
+                Request::ColdRead(read) => self.read_archive(node, read),
+                Request::Imported(result) => self.on_imported(node, result),
+                Request::Clocks(clocks) => self.check_clocks(node, &clocks),
+                Request::Leadership(group, term, is_leader) => {
+                    let mut rafts = self.process(node).shard.rafts();
+                    let raft = rafts.find(|it| it.group() == group);
+                    let led = raft.filter(|it| it.is_leader()).map(|it| it.term());
+                    assert!(
+                        raft.is_none() || led == is_leader.then_some(term),
+                        "a node is told a role that its replica does not have"
+                    );
+                }
+                Request::Refused(..) => self.marks.links_refused += 1,
+                // A wiped machine returns with a new id.
+                Request::Exclude(why) => panic!("a node with its own directory is excluded: {why}"),
+                // Skipped: a link is dialled again after every refusal, only later.
+                Request::Redial(..) => {}
+                // Skipped: it only re-encodes records for a reply.
+                Request::Expand(..) => unreachable!("no client stores Kafka batches"),
             }
         }
-        Ok(())
+    }
+
+    /// Leases, tombstones and certificates expire by these readings, so one wrong clock must not move them.
+    fn check_clocks(&self, node: Party, clocks: &Clocks) {
+        let machine = &self.nodes[node];
+        let process = machine.process.as_ref().expect("the process is running");
+        let voters = Vec::from_iter(self.nodes.iter().map(|it| it.id));
+        let own = trims::date(&self.swarm, node, self.now).0 * 1000;
+        if let Some(dates) = clocks.dates(process.clock.local(self.now), machine.id, own, &voters) {
+            trims::check_dates(dates, self.now);
+        }
     }
 }

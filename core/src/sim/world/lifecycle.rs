@@ -130,7 +130,12 @@ impl World<'_> {
         let router = Router::new(self.shard, self.placement.clone());
         let mut process = Process::new(self.now, shard, router, clock, &self.burst_swarm);
         process.crash_countdown = self.nodes[node].next_crash_countdown.take();
+        if self.services.is_some() {
+            // Objects are dated.
+            process.date_at = self.now;
+        }
         self.nodes[node].process = Some(process);
+        self.check_revocations(node);
         self.update_links(node);
         self.schedule_operator();
         self.schedule_turn(node, self.now);

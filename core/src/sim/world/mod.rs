@@ -13,6 +13,7 @@ pub(crate) mod link;
 pub(crate) mod network;
 pub(crate) mod node;
 mod packs;
+mod services;
 pub(crate) mod sharded;
 mod turn;
 
@@ -23,6 +24,7 @@ use bytes::Bytes;
 
 use self::network::{Direction, Network, Party, StreamId};
 use self::node::{Arrival, DiskTrigger, Node, node_id};
+use self::services::Services;
 use self::sharded::Export;
 use crate::id::{GroupId, Lsn, Nanos, ShardId};
 use crate::log::WriteId;
@@ -50,6 +52,10 @@ use crate::topology::CATALOG;
 pub(crate) enum Event {
     /// The operator and the catalog take a step.
     Operate,
+    /// The archivers, the restore and the revocations take a step.
+    Serve,
+    /// An input reaches the process with this generation.
+    Arrive(Party, u32, Box<Arrival>),
     /// A connection attempt reaches its target machine.
     Dial {
         stream: StreamId,
@@ -198,6 +204,7 @@ pub(crate) struct World<'s> {
     /// Number of initial members. The other nodes join later.
     pub(crate) founder_count: usize,
     pub(crate) operator: Option<Operator>,
+    pub(crate) services: Option<Services>,
     pub(crate) clients: Vec<AnyClient>,
     pub(crate) network: Network,
     pub(crate) oracle: Oracle,
@@ -258,6 +265,7 @@ impl<'s> World<'s> {
             oracle: Oracle::new(&possible, &swarm),
             founder_count: node_count,
             operator: None,
+            services: None,
             history: History::new(possible.len()),
             marks: Marks::default(),
             trace,
@@ -413,6 +421,8 @@ impl<'s> World<'s> {
             }
             Event::Packs { node } => self.advance_packs(node),
             Event::Operate => self.operate(),
+            Event::Serve => self.serve(),
+            Event::Arrive(node, generation, arrival) => self.arrive(node, generation, *arrival),
             Event::Start { node } => self.start(node),
             Event::Fault(fault) => self.on_fault(fault),
             Event::Undo(undo) => self.on_undo(undo.0, undo.1),

@@ -13,16 +13,21 @@ use super::disk::{Disk, Lost};
 use super::link::Link;
 use super::network::{Chunk, Party, StreamId};
 use super::packs::PackHost;
+use super::services::NodeServices;
+use crate::archive::{Import, Offer};
 use crate::frame::OwnedFrame;
 use crate::frame::assembler::{Assembler, TagPolicy};
 use crate::frame::code::RefusedReason;
 use crate::frame::header::ClusterTag;
-use crate::id::{ClusterId, ConnectionId, Incarnation, Lsn, Nanos, NodeId, ShardId};
+use crate::frame::v2::ClusterState;
+use crate::id::{ClusterId, ConnectionId, GroupId, Incarnation, Lsn, Nanos, NodeId, ShardId};
 use crate::log::WriteId;
 use crate::log::ring::Ring;
 use crate::raft::Raft;
 use crate::router::{Envelope, Router};
-use crate::shard::{Config, Effect, Effects, LoadId, LogName, SegmentWriteId, Shard, Voter};
+use crate::shard::{
+    ColdRead, ColdResult, Config, Effect, Effects, LoadId, LogName, SegmentWriteId, Shard, Voter,
+};
 use crate::sim::faults::operator::Reports;
 use crate::sim::plan::swarm::Swarm;
 use crate::topology::Topology;
@@ -35,6 +40,14 @@ pub(crate) const CLUSTER: ClusterId = ClusterId(0x5249_4e47_574f_4f44);
 pub(crate) enum Arrival {
     /// The node has stored a later topology.
     Topology(Arc<Topology>),
+    /// Another thread of the node knows of a revocation.
+    Learn(ClusterState),
+    /// A result of the node's archiver.
+    Offer(GroupId, Box<Offer>),
+    /// The archive's answer to a fetch.
+    ColdRead(Box<ColdRead>, ColdResult),
+    /// A request of a restore, with its blocks.
+    Import(Box<Import>, Bytes),
     /// Bytes on an accepted connection.
     Bytes(ConnectionId, Chunk),
     /// An accepted connection ended.
@@ -105,6 +118,7 @@ pub(crate) struct Process {
     /// The process has stopped and only waits for writes in flight.
     pub(crate) is_exiting: bool,
     pub(super) packs: PackHost,
+    pub(super) services: NodeServices,
 }
 
 impl Process {
@@ -137,6 +151,7 @@ impl Process {
             stop_by: None,
             is_exiting: false,
             packs: PackHost::new(),
+            services: NodeServices::default(),
         }
     }
 
@@ -308,13 +323,8 @@ pub(crate) fn voter(party: Party) -> Voter {
 }
 
 /// The shard configuration with which a node starts.
-pub(crate) fn config(
-    me: Party,
-    node_count: usize,
-    groups: &[crate::id::GroupId],
-    seed: u64,
-) -> Config {
-    let log = |group: &crate::id::GroupId| LogName {
+pub(crate) fn config(me: Party, node_count: usize, groups: &[GroupId], seed: u64) -> Config {
+    let log = |group: &GroupId| LogName {
         group: *group,
         name: format!("log-{}", group.0),
     };

@@ -96,7 +96,7 @@ impl World<'_> {
         // Nothing arrived meanwhile, so reuse the allocation.
         self.process(node).inbox = inbox;
         self.step(node, Input::TurnEnd)?;
-        self.serve_requests(node)?;
+        self.serve_requests(node);
         self.perform(node)
     }
 
@@ -214,6 +214,7 @@ impl World<'_> {
             }
         }
         self.update_damage(node);
+        self.check_revocations(node);
         if must_crash { Err(Crashed) } else { Ok(()) }
     }
 
@@ -264,13 +265,13 @@ impl World<'_> {
                 let Some(link) = self.find_link(node, stream) else {
                     return Ok(());
                 };
-                let peer = link.id;
-                let Some((_, why)) = link.replies.push(&bytes) else {
-                    return Ok(());
-                };
-                self.marks.links_refused += 1;
-                let why = why.as_str();
-                self.step(node, Input::LinkRefused { peer, why })
+                let (peer, lane) = (link.id, link.lane);
+                match link.replies.push(&bytes) {
+                    Some((code, why)) => {
+                        self.tell(node, Event::LinkRefused(peer, lane, code, &why))
+                    }
+                    None => Ok(()),
+                }
             }
             Arrival::Evicted(connection, reason) => {
                 if !self.process(node).connections.contains_key(&connection) {
@@ -319,6 +320,13 @@ impl World<'_> {
                 self.tell(node, Event::Topology(topology))?;
                 self.update_links(node);
                 Ok(())
+            }
+            Arrival::Learn(state) => self.tell(node, Event::Learn(state)),
+            Arrival::Offer(group, offer) => self.tell(node, Event::Offer(group, offer)),
+            Arrival::ColdRead(read, result) => self.tell(node, Event::ColdRead(&read, result)),
+            Arrival::Import(import, blocks) => {
+                self.process(node).services.imports.push_back(*import);
+                self.tell(node, Event::Import(&import, &blocks))
             }
             Arrival::Stop => self.step(node, Input::Stop),
             Arrival::IdentitiesStored => self.step(node, Input::PinsStored),
