@@ -8,38 +8,38 @@ mod control;
 mod effects;
 mod expansions;
 mod inbound;
+mod links;
 pub(super) mod mesh;
 mod pipes;
 mod reads;
 mod route;
+mod tokens;
 mod writes;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringwood_core::frame::Lane;
 use ringwood_core::id::{ConnectionId, GroupId, Nanos};
-use ringwood_core::limits::JOURNAL_FILE_COUNT;
-use ringwood_core::log::journal::WriteId;
 use ringwood_core::router::Router;
-use ringwood_core::shard::{Effects, Event, Input, LoadId, SegmentWriteId, Shard, Shortage};
+use ringwood_core::shard::{Effects, Input, SegmentWriteId, Shard, Shortage};
 
 pub(crate) use self::buffers::Buffers;
 pub(crate) use self::control::{Caller, Command, ControlLink, ShardEvent};
 pub use self::control::{Elections, ShardObservation};
 use self::mesh::Mesh;
 use self::reads::Reads;
+pub(crate) use self::tokens::{Job, Write};
 use crate::clock;
 use crate::disk;
 use crate::disk::files::Files;
 use crate::failure::NodeFailure;
 use crate::gossip::board::Board;
 use crate::notices::Notices;
-use crate::ring::{Completion, IoError, Outcome, Ring, Socket, Token};
+use crate::ring::{Completion, IoError, Ring, Socket, Token};
 use crate::security::Security;
 use crate::transport::conn::Connections;
-use crate::transport::peers::{LANES, LaneId, Loss, Peers};
+use crate::transport::peers::Peers;
 
 /// Maximum sleep, which bounds the delay from a lost wake-up.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
@@ -56,91 +56,6 @@ const DRAIN_TIMEOUT: Nanos = Nanos::from_millis(8_000);
 /// How long a shard may take to stop, unless the kernel blocks its thread.
 pub(crate) const STOP_TIME_MAX: Duration =
     Duration::from_nanos(SHUTDOWN_TIMEOUT.0 + DRAIN_TIMEOUT.0);
-
-/// The operation that a completion belongs to, encoded in its token.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Job {
-    Accept,
-    Receive(ConnectionId),
-    Send(ConnectionId),
-    Dial { lane: LaneId, generation: u32 },
-    LinkReceive { lane: LaneId, generation: u32 },
-    LinkSend { lane: LaneId, generation: u32 },
-    Write(Write),
-    Load(LoadId),
-}
-
-/// A durable write. Failure stops the node, except for a segment write on a full disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Write {
-    Journal { write: WriteId, slot: u32 },
-    Segment(SegmentWriteId),
-    Pins,
-    Persist,
-}
-
-/// Bit position of the job kind in a token.
-const KIND_SHIFT: u32 = 56;
-const NUMBER_MASK: u64 = (1 << KIND_SHIFT) - 1;
-/// Token bits that hold a journal write's file slot.
-const SLOT_BITS: u32 = 8;
-const _: () = assert!(JOURNAL_FILE_COUNT <= 1 << SLOT_BITS);
-
-impl Job {
-    pub(crate) fn token(self) -> Token {
-        let (kind, number) = match self {
-            Self::Accept => (1, 0),
-            Self::Receive(id) => (2, id.0),
-            Self::Send(id) => (3, id.0),
-            Self::Dial { lane, generation } => (4, lane_number(lane, generation)),
-            Self::LinkReceive { lane, generation } => (5, lane_number(lane, generation)),
-            Self::LinkSend { lane, generation } => (6, lane_number(lane, generation)),
-            Self::Write(Write::Journal { write, slot }) => {
-                (7, write.0 << SLOT_BITS | u64::from(slot))
-            }
-            Self::Write(Write::Segment(id)) => (8, id.0),
-            Self::Load(id) => (9, id.0),
-            Self::Write(Write::Pins) => (10, 0),
-            Self::Write(Write::Persist) => (11, 0),
-        };
-        assert!(number <= NUMBER_MASK, "the id fits the token");
-        Token(kind << KIND_SHIFT | number)
-    }
-
-    fn of(token: Token) -> Self {
-        let number = token.0 & NUMBER_MASK;
-        let (lane, generation) = lane_of(number);
-        match token.0 >> KIND_SHIFT {
-            1 => Self::Accept,
-            2 => Self::Receive(ConnectionId(number)),
-            3 => Self::Send(ConnectionId(number)),
-            4 => Self::Dial { lane, generation },
-            5 => Self::LinkReceive { lane, generation },
-            6 => Self::LinkSend { lane, generation },
-            7 => Self::Write(Write::Journal {
-                write: WriteId(number >> SLOT_BITS),
-                slot: (number & ((1 << SLOT_BITS) - 1)) as u32,
-            }),
-            8 => Self::Write(Write::Segment(SegmentWriteId(number))),
-            9 => Self::Load(LoadId(number)),
-            10 => Self::Write(Write::Pins),
-            11 => Self::Write(Write::Persist),
-            kind => panic!("unknown token kind {kind}"),
-        }
-    }
-}
-
-fn lane_number(id: LaneId, generation: u32) -> u64 {
-    u64::from(generation) << 24 | (id.peer as u64) << 8 | id.lane as u64
-}
-
-fn lane_of(number: u64) -> (LaneId, u32) {
-    let lane = LaneId {
-        peer: (number >> 8 & 0xffff) as usize,
-        lane: (number & 0xff) as usize,
-    };
-    (lane, (number >> 24) as u32)
-}
 
 /// A shard's connections to clients, peers and the node's other shards.
 pub(crate) struct Network {
@@ -483,173 +398,6 @@ impl EventLoop {
             path: self.files.path().join(name),
             error,
         }
-    }
-
-    fn dial_due(&mut self, now: Nanos) {
-        if self.accept_at.is_some_and(|at| at <= now) {
-            self.accept_at = None;
-            if let Some(listener) = &self.listener {
-                self.ring.accept(Job::Accept.token(), listener);
-            }
-        }
-        for id in self.peers.ids() {
-            if self.peers.link(id).is_overdue(now) {
-                self.drop_link(now, id, Some(IoError::TimedOut));
-            }
-            let link = self.peers.link(id);
-            if !link.is_due(now) {
-                continue;
-            }
-            // Descriptors may be exhausted, or this machine may not support the address family.
-            let (Some(address), Some(Ok(socket))) =
-                (link.address(), link.address().map(Socket::stream))
-            else {
-                link.try_next_address(now);
-                continue;
-            };
-            link.on_dial(now, socket.clone());
-            let token = Job::Dial {
-                lane: id,
-                generation: link.generation,
-            }
-            .token();
-            self.ring.connect(token, &socket, address);
-        }
-    }
-
-    fn on_dialled(
-        &mut self,
-        now: Nanos,
-        id: LaneId,
-        generation: u32,
-        result: Result<Outcome, IoError>,
-    ) {
-        let link = self.peers.link(id);
-        // An abandoned dial can still complete.
-        if link.generation != generation || !link.is_dialling() {
-            return;
-        }
-        if let Err(error) = result {
-            self.drop_link(now, id, Some(error));
-            return;
-        }
-        link.on_connected(now);
-        let peer = link.peer;
-        let name = self.connections.guard.topology().name_of(peer);
-        link.tls = self
-            .security
-            .dialling()
-            .map(|tls| tls.connect_peer(Some(name)));
-        let socket = link.socket().expect("it is connected").clone();
-        if socket.tune().is_err() {
-            self.drop_link(now, id, None);
-            return;
-        }
-        self.peers
-            .link(id)
-            .outbox
-            .push_first(self.shard.hello(peer, LANES[id.lane]));
-        self.ring.receive(
-            Job::LinkReceive {
-                lane: id,
-                generation,
-            }
-            .token(),
-            &socket,
-        );
-        // Bulk requests are retried separately, so that lane's state does not affect replication.
-        if LANES[id.lane] != Lane::Bulk {
-            let input = Input::PeerConnected(peer);
-            self.shard.step(now, input, &mut self.effects);
-        }
-    }
-
-    /// Only the reply to the handshake, a refusal or the end of the stream comes back on a link.
-    fn on_link_received(
-        &mut self,
-        now: Nanos,
-        id: LaneId,
-        generation: u32,
-        more: bool,
-        result: Result<Outcome, IoError>,
-    ) {
-        let link = self.peers.link(id);
-        if link.generation != generation {
-            return;
-        }
-        let peer = link.peer;
-        if let Ok(Outcome::Received(lease)) = result {
-            if let Some((reason, why)) = link.on_received(&lease) {
-                let is_gossiped = link.is_on_gossiped_address();
-                self.drop_link(now, id, None);
-                // A wrong gossiped address is no misconfiguration. It is also no reason to fall back
-                // to wire version 1, which cannot verify who answers.
-                if !is_gossiped {
-                    self.tell(now, Event::LinkRefused(peer, LANES[id.lane], reason, &why));
-                }
-                return;
-            }
-        } else if !matches!(result, Err(IoError::NoBuffers)) {
-            self.drop_link(now, id, result.err());
-            return;
-        }
-        if !more && let Some(socket) = self.peers.link(id).socket() {
-            let token = Job::LinkReceive {
-                lane: id,
-                generation,
-            }
-            .token();
-            self.ring.receive(token, socket);
-        }
-    }
-
-    /// Returns whether the link needs a turn.
-    fn on_link_sent(
-        &mut self,
-        now: Nanos,
-        id: LaneId,
-        generation: u32,
-        result: Result<Outcome, IoError>,
-    ) -> bool {
-        let link = self.peers.link(id);
-        if link.generation != generation || link.socket().is_none() {
-            return false;
-        }
-        match result {
-            Ok(_) => {
-                link.outbox.on_sent();
-                !link.outbox.is_empty()
-            }
-            Err(error) => {
-                self.drop_link(now, id, Some(error));
-                true
-            }
-        }
-    }
-
-    fn drop_link(&mut self, now: Nanos, id: LaneId, error: Option<IoError>) {
-        let link = self.peers.link(id);
-        let peer = link.peer;
-        let (socket, loss) = link.on_lost(now, error);
-        if let Some(socket) = socket {
-            self.ring.close(&socket);
-        }
-        // Only the control lane, which carries heartbeats, determines liveness. An error on another
-        // lane may concern a process that has since been replaced.
-        if LANES[id.lane] != Lane::Control {
-            return;
-        }
-        // Bulk can be idle for hours without noticing a peer's restart, and would lose its next
-        // message.
-        let bulk = self.peers.bulk(id);
-        if self.peers.link(bulk).socket().is_some() {
-            self.drop_link(now, bulk, None);
-        }
-        let input = match loss {
-            Loss::Refused => Input::PeerRefused(peer),
-            Loss::Silent => Input::PeerLost(peer),
-        };
-        self.shard.step(now, input, &mut self.effects);
     }
 
     /// Waits for the writes in flight, so that a clean stop leaves no torn tail to recover.
