@@ -48,6 +48,7 @@ pub(crate) struct Node {
     shape: Shape,
     /// The latest topology from the catalog. Without one, the node has the logs in `config`.
     pub(super) topology: Option<Arc<Topology>>,
+    /// A real node's, unless a test changes it. Takes effect at the next start.
     pub(crate) setup: Setup,
     /// `None` while the node is stopped.
     pub(crate) shard: Option<Shard>,
@@ -118,11 +119,7 @@ impl Node {
             config,
             shape,
             topology: None,
-            setup: Setup {
-                has_short_turns: false,
-                link_share: None,
-                ..Setup::default()
-            },
+            setup: Setup::default(),
             shard: None,
             now: Nanos(0),
             clock_error: None,
@@ -150,6 +147,7 @@ impl Node {
         let (now, config, shape) = (self.now, self.config.clone(), self.shape);
         let (placement, mut setup) = (&Placement::SINGLE, self.setup);
         let topology = self.topology.clone().unwrap_or_else(|| {
+            // The scripted peers and the tests without a catalog speak the protocol of release 0.1.0.
             setup.wire_version = WIRE_VERSION;
             Topology::fixed(&config.voters, &config.logs, placement).into()
         });

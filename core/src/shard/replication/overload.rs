@@ -7,8 +7,12 @@ use super::Replication;
 use crate::frame::Lane;
 use crate::frame::v2::{self, IntakeLimit};
 use crate::id::{Nanos, NodeId};
+use crate::shard::storage::is_cache_short;
 
 const REPORT_INTERVAL: Nanos = Nanos::from_millis(20);
+/// The interval while much waits for segments and there is no limit yet. Until the first one, producers run at
+/// full speed, and can push the waiting blocks out of the write cache.
+const ONSET_INTERVAL: Nanos = Nanos::from_millis(4);
 
 /// A node is overrun once blocks have arrived at twice its limit for this long.
 const SLOW_AFTER: Nanos = Nanos::from_millis(1_000);
@@ -29,8 +33,14 @@ impl Replication<'_> {
         if now < self.replication.overload.report_at {
             return;
         }
-        self.replication.overload.report_at = now.after(REPORT_INTERVAL);
         let whole = self.storage().intake_limit();
+        let is_near = whole.is_none() && is_cache_short(self.replicas, &self.cx.shape);
+        let interval = if is_near {
+            ONSET_INTERVAL
+        } else {
+            REPORT_INTERVAL
+        };
+        self.replication.overload.report_at = now.after(interval);
         self.cx.pace.is_behind = whole.is_some_and(|it| {
             it < 2 * self
                 .cx

@@ -20,7 +20,7 @@ pub(super) use heads::{HeadForeign, Heads, LostHead};
 pub use link::JournalLink;
 pub(super) use link::slot_after_copied_file;
 pub(super) use marker::DurableMarker;
-pub(super) use reclaim::evict_below;
+pub(super) use reclaim::{evict_below, is_cache_short};
 
 use std::collections::VecDeque;
 

@@ -67,7 +67,7 @@ const FILES_FREE_LOW: u32 = 1;
 
 /// Whether so much waits for segments that it should be written while it is cached. Logs that are
 /// written in turn hold half of the lag on average.
-pub(super) fn is_cache_short(replicas: &ReplicasState, shape: &Shape) -> bool {
+pub(crate) fn is_cache_short(replicas: &ReplicasState, shape: &Shape) -> bool {
     replicas.sizes.unsegmented > shape.small_log_lag() / 2
 }
 

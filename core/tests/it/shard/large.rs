@@ -152,6 +152,11 @@ fn a_record_above_the_logs_limit_is_refused_before_any_fragment_is_stored() {
 #[test]
 fn the_first_record_after_a_trim_survives_restarts_repairs_and_moves() {
     let mut log = Log::new(2);
+    // A linked journal file would be one segment for all records.
+    for node in 0..4 {
+        log.cluster.nodes[node].setup.link_share = None;
+        log.cluster.restart(node);
+    }
     let sizes = [150_000, 100, 90_000, 200_000, 5_000, 130_000, 130_000, 100];
     for (id, size) in (0..).zip(sizes) {
         assert_eq!(log.append(id, size), Ok(id));
