@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::entry::{NewLog, Roster};
+use super::entry::{Alterations, NewLog, NewLogs, Roster};
 use super::{Catalog, Edit, Member, MoveRate, Outcome, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
 use crate::limits::SHARD_COUNT_MAX;
@@ -16,47 +16,7 @@ impl Catalog {
         edit: Edit,
     ) -> Result<Outcome, Refusal> {
         match edit {
-            Edit::CreateLogs {
-                nodes,
-                logs,
-                retention,
-                wanted,
-                has_spare,
-                is_assigned,
-                granularity,
-                mut settings,
-                compaction,
-                record_size_max,
-                storage,
-            } => {
-                let first = self.topology.next_group;
-                self.check_settings(first, &settings)?;
-                let checked = self.check_new_logs(&nodes, &logs, compaction)?;
-                let epoch = storage.restoring.map(|_| self.next_epoch(time));
-                for (mut log, NewLog(.., places)) in checked.into_iter().zip(&logs) {
-                    self.give_first_epoch(&mut log, epoch);
-                    log.has_spare = has_spare;
-                    if is_assigned {
-                        log.assigned = nodes.in_order(places).expect("they are checked");
-                        (log.assigned).truncate(replication_factor(places.len(), has_spare));
-                    }
-                    (log.retention, log.granularity) = (retention, granularity);
-                    log.settings = std::mem::take(&mut settings);
-                    log.record_size_max = record_size_max;
-                    self.topology
-                        .logs
-                        .insert(self.topology.next_group, Arc::new(log));
-                    if let Some(count) = wanted {
-                        self.set_wanted_count(self.topology.next_group, count);
-                    }
-                    self.topology.next_group.0 += 1;
-                }
-                for group in first.0..self.topology.next_group.0 {
-                    self.change_compaction(GroupId(group), compaction);
-                    self.change_storage(GroupId(group), storage);
-                }
-                return Ok(Outcome::Done);
-            }
+            Edit::CreateLogs(new) => return self.create_logs(time, new),
             Edit::DeleteLogs { groups } => {
                 for group in groups.into_iter().filter(|group| *group != CATALOG) {
                     self.retire_epochs(group, time);
@@ -66,59 +26,7 @@ impl Catalog {
             }
             Edit::StartEpochs { cuts } if cuts.is_empty() => return Ok(Outcome::Done),
             Edit::StartEpochs { cuts } => self.cut_logs(cuts, time),
-            Edit::AlterLogs {
-                retention,
-                moves,
-                wanted,
-                has_spare,
-                granularity,
-                settings,
-                compaction,
-                record_size_max,
-                storage,
-            } => {
-                let outcome = match moves {
-                    Some(moves) => self.start(time, summary, moves)?,
-                    None => Outcome::Done,
-                };
-                for (group, count) in wanted {
-                    self.set_wanted_count(group, count);
-                    self.alter(group, |log| {
-                        (log.assigned, log.has_spare) = (Vec::new(), has_spare)
-                    });
-                }
-                for (limits, groups) in retention {
-                    for group in groups {
-                        self.alter(group, |log| log.retention = Some(limits));
-                    }
-                }
-                if let Some((change, groups)) = granularity {
-                    for group in groups {
-                        self.alter(group, |log| {
-                            log.granularity = log.granularity.changed(change)
-                        });
-                    }
-                }
-                if let Some((change, groups)) = compaction {
-                    for group in groups {
-                        self.change_compaction(group, change);
-                    }
-                }
-                if let Some((change, groups)) = storage {
-                    groups
-                        .into_iter()
-                        .for_each(|it| self.change_storage(it, change));
-                }
-                if let Some((size, groups)) = record_size_max {
-                    for group in groups {
-                        self.alter(group, |log| log.record_size_max = size);
-                    }
-                }
-                if let Some((group, settings)) = settings {
-                    self.alter(group, |log| log.settings = settings);
-                }
-                return Ok(outcome);
-            }
+            Edit::AlterLogs(changes) => return self.alter_logs(time, summary, changes),
             Edit::Move(moves) => return self.start(time, summary, moves),
             Edit::Reassign { moves, logs } => return self.reassign(time, summary, &moves, &logs),
             Edit::Cancel { operation } => return self.cancel(time, operation),
@@ -204,6 +112,85 @@ impl Catalog {
             }
         }
         Ok(Outcome::Operation(self.record(time, summary).id))
+    }
+
+    fn create_logs(&mut self, time: UnixSeconds, mut new: NewLogs) -> Result<Outcome, Refusal> {
+        let first = self.topology.next_group;
+        self.check_settings(first, &new.settings)?;
+        let checked = self.check_new_logs(&new.nodes, &new.logs, new.compaction)?;
+        let epoch = new.storage.restoring.map(|_| self.next_epoch(time));
+        for (mut log, NewLog(.., places)) in checked.into_iter().zip(&new.logs) {
+            self.give_first_epoch(&mut log, epoch);
+            log.has_spare = new.has_spare;
+            if new.is_assigned {
+                log.assigned = new.nodes.in_order(places).expect("they are checked");
+                (log.assigned).truncate(replication_factor(places.len(), new.has_spare));
+            }
+            (log.retention, log.granularity) = (new.retention, new.granularity);
+            log.settings = std::mem::take(&mut new.settings);
+            log.record_size_max = new.record_size_max;
+            self.topology
+                .logs
+                .insert(self.topology.next_group, Arc::new(log));
+            if let Some(count) = new.wanted {
+                self.set_wanted_count(self.topology.next_group, count);
+            }
+            self.topology.next_group.0 += 1;
+        }
+        for group in first.0..self.topology.next_group.0 {
+            self.change_compaction(GroupId(group), new.compaction);
+            self.change_storage(GroupId(group), new.storage);
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn alter_logs(
+        &mut self,
+        time: UnixSeconds,
+        summary: String,
+        changes: Alterations,
+    ) -> Result<Outcome, Refusal> {
+        let outcome = match changes.moves {
+            Some(moves) => self.start(time, summary, moves)?,
+            None => Outcome::Done,
+        };
+        for (group, count) in changes.wanted {
+            self.set_wanted_count(group, count);
+            self.alter(group, |log| {
+                (log.assigned, log.has_spare) = (Vec::new(), changes.has_spare)
+            });
+        }
+        for (limits, groups) in changes.retention {
+            for group in groups {
+                self.alter(group, |log| log.retention = Some(limits));
+            }
+        }
+        if let Some((change, groups)) = changes.granularity {
+            for group in groups {
+                self.alter(group, |log| {
+                    log.granularity = log.granularity.changed(change)
+                });
+            }
+        }
+        if let Some((change, groups)) = changes.compaction {
+            for group in groups {
+                self.change_compaction(group, change);
+            }
+        }
+        if let Some((change, groups)) = changes.storage {
+            groups
+                .into_iter()
+                .for_each(|it| self.change_storage(it, change));
+        }
+        if let Some((size, groups)) = changes.record_size_max {
+            for group in groups {
+                self.alter(group, |log| log.record_size_max = size);
+            }
+        }
+        if let Some((group, settings)) = changes.settings {
+            self.alter(group, |log| log.settings = settings);
+        }
+        Ok(outcome)
     }
 
     fn check_new_logs(

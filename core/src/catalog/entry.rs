@@ -88,34 +88,7 @@ pub enum Action {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Edit {
-    CreateLogs {
-        nodes: Roster,
-        logs: Vec<NewLog>,
-        retention: Option<Retention>,
-        /// The wanted number of replicas, from level 2 on.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        wanted: Option<u8>,
-        /// From level 3 on.
-        #[serde(default, skip_serializing_if = "is_default")]
-        has_spare: bool,
-        /// Each log's nodes are its assignment, and then its spare. From level 3 on.
-        #[serde(default, skip_serializing_if = "is_default")]
-        is_assigned: bool,
-        /// From level 2 on.
-        #[serde(default, skip_serializing_if = "is_default")]
-        granularity: Granularity,
-        /// Those of the first log, from level 2 on.
-        #[serde(default, skip_serializing_if = "Settings::is_empty")]
-        settings: Settings,
-        /// From level 2 on. The kept logs get the groups after those of all `logs`.
-        #[serde(default, skip_serializing_if = "is_default")]
-        compaction: Compaction,
-        /// From level 3 on.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        record_size_max: Option<u64>,
-        #[serde(default, skip_serializing_if = "is_default")]
-        storage: StorageChange,
-    },
+    CreateLogs(NewLogs),
     DeleteLogs {
         groups: Vec<GroupId>,
     },
@@ -123,30 +96,7 @@ pub enum Edit {
     StartEpochs {
         cuts: Vec<(GroupId, u64, u64)>,
     },
-    AlterLogs {
-        retention: Vec<(Retention, Vec<GroupId>)>,
-        moves: Option<Moves>,
-        /// The wanted numbers of replicas, from level 2 on.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        wanted: Vec<(GroupId, u8)>,
-        /// For the logs in `wanted`, which also lose their assignments. From level 3 on.
-        #[serde(default, skip_serializing_if = "is_default")]
-        has_spare: bool,
-        /// The argument of `Granularity::changed` for these logs, from level 2 on.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        granularity: Option<(Granularity, Vec<GroupId>)>,
-        /// Replaces all settings of a log, from level 2 on.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        settings: Option<(GroupId, Settings)>,
-        /// The argument of `Compaction::changed` for these logs, from level 2 on.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        compaction: Option<(Compaction, Vec<GroupId>)>,
-        /// The new limit of these logs, from level 3 on.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        record_size_max: Option<(Option<u64>, Vec<GroupId>)>,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        storage: Option<(StorageChange, Vec<GroupId>)>,
-    },
+    AlterLogs(Alterations),
     /// Adds a joining node. It `replaces` earlier registrations of its name.
     Register {
         node: NodeId,
@@ -215,6 +165,64 @@ pub enum Edit {
     SetLevel {
         level: Level,
     },
+}
+
+/// Logs that are created together, with the same settings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewLogs {
+    pub nodes: Roster,
+    pub logs: Vec<NewLog>,
+    pub retention: Option<Retention>,
+    /// The wanted number of replicas, from level 2 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wanted: Option<u8>,
+    /// From level 3 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_spare: bool,
+    /// Each log's nodes are its assignment, and then its spare. From level 3 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_assigned: bool,
+    /// From level 2 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub granularity: Granularity,
+    /// Those of the first log, from level 2 on.
+    #[serde(default, skip_serializing_if = "Settings::is_empty")]
+    pub settings: Settings,
+    /// From level 2 on. The kept logs get the groups after those of all `logs`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub compaction: Compaction,
+    /// From level 3 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub record_size_max: Option<u64>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub storage: StorageChange,
+}
+
+/// Changes to the settings and replica counts of logs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Alterations {
+    pub retention: Vec<(Retention, Vec<GroupId>)>,
+    pub moves: Option<Moves>,
+    /// The wanted numbers of replicas, from level 2 on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub wanted: Vec<(GroupId, u8)>,
+    /// For the logs in `wanted`, which also lose their assignments. From level 3 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_spare: bool,
+    /// The argument of `Granularity::changed` for these logs, from level 2 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub granularity: Option<(Granularity, Vec<GroupId>)>,
+    /// Replaces all settings of a log, from level 2 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<(GroupId, Settings)>,
+    /// The argument of `Compaction::changed` for these logs, from level 2 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compaction: Option<(Compaction, Vec<GroupId>)>,
+    /// The new limit of these logs, from level 3 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub record_size_max: Option<(Option<u64>, Vec<GroupId>)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<(StorageChange, Vec<GroupId>)>,
 }
 
 /// Sorted node ids. Replica sets refer to them by position, so that all logs fit in one record.

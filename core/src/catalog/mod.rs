@@ -351,7 +351,7 @@ impl Catalog {
                 edit,
             } => {
                 // Creations are validated instead, so that concurrent ones do not conflict.
-                if version != self.version && !matches!(edit, Edit::CreateLogs { .. }) {
+                if version != self.version && !matches!(edit, Edit::CreateLogs(_)) {
                     return Err(Refusal::outdated());
                 }
                 let last = self.history.back().map(|it| it.id);

@@ -6,7 +6,7 @@ use super::Planner;
 use crate::catalog::archive::StorageChange;
 use crate::catalog::change::{counted, listed};
 use crate::catalog::count::REPLICA_COUNT_DEFAULT;
-use crate::catalog::entry::NewLog;
+use crate::catalog::entry::{Alterations, NewLog, NewLogs};
 use crate::catalog::place::Placer;
 use crate::catalog::request::SUBJECT_SIZE;
 use crate::catalog::settings::{self, Settings};
@@ -93,7 +93,7 @@ impl Planner<'_> {
                 "grow to {wanted} replicas when the cluster has {wanted} members"
             ));
         }
-        let edit = Edit::CreateLogs {
+        let edit = Edit::CreateLogs(NewLogs {
             wanted: self.storable(wanted),
             has_spare,
             is_assigned: assignments.is_some(),
@@ -107,7 +107,7 @@ impl Planner<'_> {
             storage: Some(options.storage)
                 .filter(StorageChange::needs_level_3)
                 .unwrap_or_default(),
-        };
+        });
         self.check_entry_size(&edit, names.len())?;
         Ok(edit)
     }
@@ -338,7 +338,7 @@ impl Planner<'_> {
             self.step("remove the retention limits");
         }
         let Some(count) = options.replicas else {
-            return Ok(Edit::AlterLogs {
+            return Ok(Edit::AlterLogs(Alterations {
                 retention,
                 moves: None,
                 wanted: Vec::new(),
@@ -348,7 +348,7 @@ impl Planner<'_> {
                 compaction,
                 record_size_max,
                 storage,
-            });
+            }));
         };
         self.require_idle()?;
         let mut placer = Placer::new(self.catalog, self.health, &[], &[]);
@@ -359,7 +359,7 @@ impl Planner<'_> {
             wanted.extend(self.storable(count).map(|count| (group, count)));
         }
         self.plan.summary = format!("give {} {}", listed(names), counted(count, "replica"));
-        Ok(Edit::AlterLogs {
+        Ok(Edit::AlterLogs(Alterations {
             retention,
             moves: Some(self.moves(&placer, placer.targets(), Vec::new(), Vec::new())?),
             wanted,
@@ -369,7 +369,7 @@ impl Planner<'_> {
             compaction,
             record_size_max,
             storage,
-        })
+        }))
     }
 
     fn has_spare(&self, options: &LogOptions) -> bool {
