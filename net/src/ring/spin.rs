@@ -15,7 +15,7 @@
 //!   wakes. So on a loaded machine, sleeping is both cheaper and faster.
 //!
 //! Median round trip, and CPU time of both ends per round trip (2 virtual cores, loopback TCP, 256
-//! bytes, a ring at each end; `examples/round_trip.rs`):
+//! bytes, a ring at each end):
 //!
 //! | | asleep | adaptive |
 //! | --- | --- | --- |
