@@ -1,14 +1,9 @@
-//! Bugs that tests inject, to check that the simulators catch them.
+//! Bugs that tests inject, to check that the simulators and the model test catch them.
 //!
-//! With the feature `bugs`, one bug at a time can be switched on for a thread. Without it, as in
+//! With the feature `bugs`, one bug at a time can be switched on for a thread or a process. Without it, as in
 //! every shipped build, the hooks compile to nothing.
 //!
 //! To add a bug, add a variant and a hook, then run `BUGS_UPDATE=1 cargo test --workspace --test bugs`.
-
-#![cfg_attr(
-    not(feature = "bugs"),
-    allow(unreachable_pub, reason = "the module is public only with the feature")
-)]
 
 #[cfg(feature = "bugs")]
 mod compat;
@@ -213,6 +208,20 @@ UncommittedFenceIgnored,
     PiecesSurviveReplacement,
     /// A leader lets records expire by its own clock alone.
     OneClockExpiresRecords,
+    /// The Kafka listener leaves about one batch in 100 out of a fetch.
+    FetchSkipsBatch,
+    /// A Kafka fetch does not list an aborted transaction that began before its offset.
+    FetchOmitsEarlierAbort,
+    /// The coordinator acknowledges about one offset commit in 20 without storing it.
+    OffsetCommitDropped,
+    /// The offsets that were sent in an aborted transaction take effect.
+    AbortedOffsetsCommitted,
+    /// A run of the cleaner loses the last offset of the run before.
+    CleanerDropsLastKept,
+    /// When archived records expire, the first object that is still needed goes with them.
+    ArchiveExpiresNeededObject,
+    /// A restore commits the transactions that were open during the backup.
+    RestoreCommitsOpenTransactions,
 }
 
 #[cfg(feature = "bugs")]
@@ -236,15 +245,21 @@ pub fn inject(bug: Option<Bug>) {
     INJECTED.set(bug);
 }
 
+/// Once it is set, this bug is on for all threads.
+#[cfg(feature = "bugs")]
+pub static IN_PROCESS: std::sync::OnceLock<Bug> = std::sync::OnceLock::new();
+
 /// Whether a test has switched this bug on.
 #[cfg(feature = "bugs")]
-pub(crate) fn is_on(bug: Bug) -> bool {
-    INJECTED.get() == Some(bug)
+#[must_use]
+pub fn is_on(bug: Bug) -> bool {
+    INJECTED.get() == Some(bug) || IN_PROCESS.get() == Some(&bug)
 }
 
 /// Always false without the feature.
 #[cfg(not(feature = "bugs"))]
 #[inline(always)]
-pub(crate) const fn is_on(_: Bug) -> bool {
+#[must_use]
+pub const fn is_on(_: Bug) -> bool {
     false
 }

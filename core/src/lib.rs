@@ -5,9 +5,7 @@
 //!
 //! Programs use `ringwood-net`, which re-exports the types that they need from here.
 
-#[cfg(not(feature = "bugs"))]
-mod bugs;
-#[cfg(feature = "bugs")]
+#[doc(hidden)]
 pub mod bugs;
 
 pub mod id;

@@ -20,6 +20,11 @@ fn main() -> ExitCode {
         ringwood_kafka::THREAD_NAME,
         web::THREAD_NAME,
     ]);
+    #[cfg(feature = "bugs")]
+    if let Ok(name) = std::env::var("RINGWOOD_BUG") {
+        use ringwood_core::bugs::{Bug, IN_PROCESS};
+        IN_PROCESS.get_or_init(|| Bug::named(&name).expect("RINGWOOD_BUG names a bug"));
+    }
     ringwood_net::archive::set_opener(backup::archive::open);
     let cli = match line::parse() {
         Ok(cli) => cli,

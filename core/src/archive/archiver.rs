@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Archived, Builder, Chain, Error, Head, Link, Objects, Writer};
+use crate::bugs::{self, Bug};
 use crate::clocks::Dates;
 use crate::id::GroupId;
 use crate::topology::{Log, Retention};
@@ -217,6 +218,11 @@ impl Archiver {
             oldest = self.oldest_after_redating(tier, &it, chain.all().await?);
         }
         let (start, position) = match oldest {
+            Some(link)
+                if bugs::is_on(Bug::ArchiveExpiresNeededObject) && link.position > it.position =>
+            {
+                (link.end, link.next_position())
+            }
             Some(link) => (link.first, link.position),
             None => (it.head.last.end, it.head.last.next_position()),
         };

@@ -5,6 +5,7 @@ use super::keys::{Keys, SLOT_COUNT_MAX};
 use super::manifest::{Manifest, Span, Witness};
 use super::snapshot::Snapshot;
 use super::{Append, Error, Host, Logs};
+use crate::bugs::{self, Bug};
 use crate::client::{Message, StoredMessage};
 use crate::limits::RECORD_SIZE_MAX;
 
@@ -235,13 +236,16 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
         let (old, end, mut chunk) = (&self.kept.manifest, output.attempt.goal.end, None);
         let from = output.written_end.max(old.start);
         let mut number = old.span_of(from) as u64 * old.stride;
+        let kept = from..old
+            .end
+            .saturating_sub(bugs::is_on(Bug::CleanerDropsLastKept).into());
         while number < old.chunk_count {
             let chunks = old.read_chunks(self.logs, number, self.sizes.read).await?;
             number += chunks.len() as u64;
             let records = chunks
                 .into_iter()
                 .flat_map(|it| Vec::from_iter(it.records.messages()));
-            for record in records.filter(|it| (from..old.end).contains(&it.offset)) {
+            for record in records.filter(|it| kept.contains(&it.offset)) {
                 self.copy(record, index, &mut chunk, output).await?;
             }
             self.host.pause().await;

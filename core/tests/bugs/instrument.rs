@@ -53,6 +53,14 @@ impl Instrument {
             | Bug::UnstorableRecordsBlockTrim => None,
             // Caught by longer runs, in `core/tests/it/seeds.rs`.
             Bug::OneClockExpiresRecords => None,
+            // Caught by the model test, in `ops/tests/cluster/model/bugs.rs`.
+            Bug::FetchSkipsBatch
+            | Bug::FetchOmitsEarlierAbort
+            | Bug::OffsetCommitDropped
+            | Bug::AbortedOffsetsCommitted
+            | Bug::CleanerDropsLastKept
+            | Bug::ArchiveExpiresNeededObject
+            | Bug::RestoreCommitsOpenTransactions => None,
             Bug::RemovedNodeRaisesTerm => Some(Self::Members),
             Bug::StaleVoteCounted
             | Bug::VoteClearedOnStepDown

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
+use ringwood_core::bugs::{self, Bug};
 use ringwood_core::clocks::Dates;
 use ringwood_core::id::{GroupId, UnixSeconds};
 
@@ -345,6 +346,9 @@ impl Groups {
         };
         if !self.has_room(name, user, growth) {
             return Err(Code::InvalidCommitOffsetSize);
+        }
+        if bugs::is_on(Bug::OffsetCommitDropped) {
+            commits.retain(|_, it| it.offset % 20 != 19);
         }
         commits.values_mut().for_each(|it| it.order = self.order);
         self.set_offsets(name, user, Vec::from_iter(commits), now);

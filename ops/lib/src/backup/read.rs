@@ -7,6 +7,7 @@ use futures_util::StreamExt;
 use futures_util::future::Either;
 use futures_util::stream::{self, LocalBoxStream};
 use ringwood_core::archive::Link;
+use ringwood_core::bugs::{self, Bug};
 use ringwood_core::catalog::Catalog;
 use ringwood_core::client::Fetched;
 use ringwood_core::frame::sum::{Sum, crc32c};
@@ -55,7 +56,11 @@ impl Backup {
                     .fix("give the location that 'ringwood backup create' was given"),
             });
         };
-        let manifest = inventory.load(name).await?;
+        let mut manifest = inventory.load(name).await?;
+        if bugs::is_on(Bug::RestoreCommitsOpenTransactions) {
+            let logs = manifest.logs.values_mut();
+            logs.for_each(|log| log.committed = log.open.iter().map(|it| it.0).collect());
+        }
         let mut catalog = manifest.catalog.clone().expect("the name is not partial");
         catalog.retain_logs(|group| manifest.logs.contains_key(&group));
         Ok(Self {

@@ -12,6 +12,7 @@ use futures_util::TryFutureExt;
 use futures_util::future::{Either, OptionFuture};
 use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::FetchableTopicResponse;
+use ringwood_core::bugs::{self, Bug};
 use ringwood_core::client::{Fragments, Isolation, Part};
 use ringwood_core::id::GroupId;
 use ringwood_net::client::{Ends, FetchError, Page};
@@ -485,6 +486,10 @@ impl Response<'_> {
                 is_cut = true;
                 break;
             }
+            if bugs::is_on(Bug::FetchSkipsBatch) && part.end() % 100 == 0 && it.next > from {
+                it.next = part.end();
+                continue;
+            }
             it.next = batch::append(part, it.next, limit, it.format, &mut it.records);
             (is_cut, limit.needs_one) = (it.next < part.end(), false);
             if is_cut {
@@ -501,6 +506,8 @@ impl Response<'_> {
         }
         let aborted = read.aborted.iter().filter(|marker| marker.offset >= from);
         let aborted = aborted.map(|it| (it.transaction.first_offset, it.transaction.producer));
+        let aborted =
+            aborted.filter(|it| !bugs::is_on(Bug::FetchOmitsEarlierAbort) || it.0 >= from);
         it.aborted
             .extend(aborted.filter(|(first_offset, _)| from.max(*first_offset) < it.next));
         let offsets = Offsets::of(read);

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringwood_core::bugs::{self, Bug};
 use ringwood_core::id::GroupId;
 use ringwood_net::client::TransactionStep;
 use serde::{Deserialize, Serialize};
@@ -290,7 +291,9 @@ impl Transaction {
 
     fn abort(&mut self) {
         self.state = State::PrepareAbort;
-        self.offsets.clear();
+        if !bugs::is_on(Bug::AbortedOffsetsCommitted) {
+            self.offsets.clear();
+        }
     }
 
     /// Aborts an open transaction behind its producer's back. The producer must not go on, or the
