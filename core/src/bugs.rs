@@ -4,6 +4,7 @@
 //! every shipped build, the hooks compile to nothing.
 //!
 //! To add a bug, add a variant and a hook, then run `BUGS_UPDATE=1 cargo test --workspace --test bugs`.
+//! List a bug above the shard in `ops/tests/cluster/model/bugs.rs` instead.
 
 #[cfg(feature = "bugs")]
 mod compat;

@@ -79,10 +79,16 @@ impl Fleet {
 
     /// Restores the nodes `n1`, `n2`, ... of a cluster that is named like all others. Starts none.
     pub fn restore(location: &str, addresses: &[String], args: &str) -> Self {
-        Self::restore_with(current(), location, addresses, args)
+        Self::restore_with(current(), &[], location, addresses, args)
     }
 
-    pub fn restore_with(binary: &str, location: &str, addresses: &[String], args: &str) -> Self {
+    pub fn restore_with(
+        binary: &str,
+        environment: &[(&str, String)],
+        location: &str,
+        addresses: &[String],
+        args: &str,
+    ) -> Self {
         let names = (1..).map(|number| format!("n{number}"));
         let fleet = Self {
             running: BTreeMap::new(),
@@ -101,9 +107,8 @@ impl Fleet {
             Vec::from_iter(voters).join(",")
         );
         for name in fleet.addresses.keys() {
-            fleet.run(&format!(
-                "backup restore {location} {name} --node {name} {args}"
-            ));
+            let restore = format!("backup restore {location} {name} --node {name} {args}");
+            succeed(fleet.command(&restore).envs(environment.to_vec()), "");
         }
         fleet
     }

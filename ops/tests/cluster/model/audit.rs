@@ -10,6 +10,7 @@ use ringwood_core::client::Isolation;
 use ringwood_core::topology::kept_name;
 use ringwood_testing::Fleet;
 
+use super::coverage::Reader;
 use super::lock;
 use super::native::Session;
 use super::reference::Reference;
@@ -20,6 +21,7 @@ const COMPACTED_SEGMENT_SIZE: u64 = 5 << 20;
 
 /// Checks every record of a log, and returns the offsets that it still has.
 pub(super) fn read_all(
+    reader: Reader,
     session: &Session,
     reference: &Mutex<Reference>,
     log: &str,
@@ -40,7 +42,7 @@ pub(super) fn read_all(
         let from = tail.offset();
         offsets.extend(
             session
-                .read(reference, log, &mut tail)
+                .read(reader, reference, log, &mut tail)
                 .map_err(|it| it.to_string())?,
         );
         idle_count = (idle_count + 1) * u32::from(tail.offset() == from);

@@ -1,7 +1,9 @@
 //! The nodes of a model test, each with a Kafka listener and a server log.
 
 use std::fs::File;
+use std::process::Command;
 
+use ringwood_core::bugs::Bug;
 use ringwood_testing::{Fleet, current, skip_journal_fill, start};
 
 use super::Mix;
@@ -13,11 +15,16 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 pub(super) struct Cluster {
     pub(super) nodes: Mounted,
     brokers: Vec<String>,
+    bug: Option<Bug>,
 }
 
 /// `MODEL_BINARY` tests another build, such as a release.
 pub(super) fn binary() -> String {
     std::env::var("MODEL_BINARY").unwrap_or(current().into())
+}
+
+fn environment(bug: Option<Bug>) -> Vec<(&'static str, String)> {
+    Vec::from_iter(bug.map(|it| ("RINGWOOD_BUG", format!("{it:?}"))))
 }
 
 impl Cluster {
@@ -36,6 +43,7 @@ impl Cluster {
         Self::of(
             mounted.unwrap_or_else(|| Mounted::new(init(), &[], 0).unwrap()),
             brokers,
+            mix.bug,
         )
     }
 
@@ -45,14 +53,19 @@ impl Cluster {
         addresses: &[String],
         args: &str,
         brokers: &[String],
+        bug: Option<Bug>,
     ) -> Self {
-        let fleet = Fleet::restore_with(&binary(), location, addresses, args);
-        Self::of(Mounted::new(fleet, &[], 0).unwrap(), brokers)
+        let fleet = Fleet::restore_with(&binary(), &environment(bug), location, addresses, args);
+        Self::of(Mounted::new(fleet, &[], 0).unwrap(), brokers, bug)
     }
 
-    fn of(nodes: Mounted, brokers: &[String]) -> Self {
+    fn of(nodes: Mounted, brokers: &[String], bug: Option<Bug>) -> Self {
         let brokers = brokers.into();
-        let mut it = Self { nodes, brokers };
+        let mut it = Self {
+            nodes,
+            brokers,
+            bug,
+        };
         for name in Vec::from_iter(it.fleet().addresses.keys().cloned()) {
             it.serve(&name);
         }
@@ -62,6 +75,13 @@ impl Cluster {
 
     pub(super) fn fleet(&mut self) -> &mut Fleet {
         &mut self.nodes.fleet
+    }
+
+    /// A command with the injected bug.
+    pub(super) fn command(&self, args: &str) -> Command {
+        let mut command = self.nodes.fleet.command(args);
+        command.envs(environment(self.bug));
+        command
     }
 
     /// The address of a node's Kafka listener.
@@ -81,8 +101,8 @@ impl Cluster {
         }
         let log = (File::options().create(true).append(true)).open(fleet.dir("server.log"));
         skip_journal_fill(&fleet.dir(name));
-        let served = start(fleet.command(&args).stderr(log.unwrap()));
-        fleet.running.insert(name.into(), served);
+        let served = start(self.command(&args).stderr(log.unwrap()));
+        self.fleet().running.insert(name.into(), served);
     }
 
     pub(super) fn last_warnings(&mut self) -> String {

@@ -16,9 +16,9 @@ use kafka_protocol::messages::{
     SyncGroupRequest,
 };
 use kafka_protocol::protocol::StrBytes;
-use ringwood_testing::HANG_TIMEOUT;
 use ringwood_testing::kafka::{commits, fetch, text};
 
+use super::coverage::{Count, Reader};
 use super::data::pick;
 use super::kafka::{Connection, check_fetched, partition_of};
 use super::{Era, LOGS, TIMEOUT, World, lock};
@@ -28,7 +28,7 @@ const GROUP: &str = "group";
 /// Fetches once, and checks the result. Returns the offsets that need no further reading. After
 /// `OFFSET_OUT_OF_RANGE`, they end at the log's start, and after a restore where that has cut the log.
 ///
-/// With the `epoch` of its last batch, the consumer also reads in the broker's rack.
+/// The group's member gives no `epoch` of its last batch. The other consumer does, and reads in the broker's rack.
 fn advance(
     world: &World,
     broker: &mut Connection<'_>,
@@ -38,6 +38,7 @@ fn advance(
     epoch: Option<&mut i32>,
 ) -> Result<std::ops::Range<u64>, String> {
     let ((topic, partition), began) = (partition_of(log), Instant::now());
+    let reader = epoch.as_ref().map_or(Reader::Member, |_| Reader::Consumer);
     let mut request = fetch(topic, &[from as i64], size).with_isolation_level(1);
     request.topics[0].partitions[0].partition = partition;
     if let Some(epoch) = &epoch {
@@ -60,7 +61,7 @@ fn advance(
             {
                 *epoch = i32::from_be_bytes(bytes.try_into().unwrap());
             }
-            return Ok(from..check_fetched(world, log, from, &data, began));
+            return Ok(from..check_fetched(world, reader, log, from, &data, began));
         }
         Err(code) => assert_eq!(code, Code::OffsetOutOfRange, "a fetch of {log}"),
     }
@@ -120,14 +121,13 @@ pub(super) fn consume(world: &World, mut rng: Rng) {
         std::thread::sleep(Duration::from_millis(30));
     }
     for (at, log) in LOGS.into_iter().enumerate() {
-        let (end, began) = (world.reference().log(log).end(), Instant::now());
-        while step(at, 1 << 20, false) < end {
-            assert!(
-                began.elapsed() < HANG_TIMEOUT,
-                "it does not reach the end of {log}"
-            );
-        }
+        world.read_to_end(log, || step(at, 1 << 20, false));
     }
+    // Small fetches also begin within transactions.
+    world.read_whole_logs(Reader::Consumer, |log, from| {
+        let at = LOGS.iter().position(|it| *it == log).unwrap();
+        step(at, pick(&mut rng, &[1, 1000, 100_000]), from == 0)
+    });
 }
 
 struct Member<'a> {
@@ -135,9 +135,28 @@ struct Member<'a> {
     id: StrBytes,
     /// `None` while it must join.
     generation: Option<i32>,
+    /// Its id while it uses the `consumer` protocol.
+    consumer_id: Option<String>,
+    /// The commits without an answer, which may take effect at any time.
+    unanswered: Vec<(&'static str, u64)>,
 }
 
 impl Member<'_> {
+    /// Joins if it must.
+    fn stay(&mut self, rng: &mut Rng) -> Result<(), String> {
+        match (self.generation, self.consumer_id.clone()) {
+            (None, None) => self.join(),
+            (None, Some(id)) => self.join_as_consumer(&id).inspect_err(|_| {
+                // An earlier process may still hold the instance id, and only a classic join takes it.
+                if rng.u8(..4) == 0 {
+                    let _ = self.join();
+                }
+            }),
+            (Some(epoch), Some(_)) => self.heartbeat(epoch),
+            (Some(_), None) => Ok(()),
+        }
+    }
+
     fn join(&mut self) -> Result<(), String> {
         let protocol = JoinGroupRequestProtocol::default()
             .with_name(text("range"))
@@ -194,11 +213,13 @@ impl Member<'_> {
         Ok(())
     }
 
-    fn commit(&mut self, offset: u64) -> Result<(), String> {
-        let partition =
-            OffsetCommitRequestPartition::default().with_committed_offset(offset as i64);
+    fn commit(&mut self, log: &'static str, offset: u64) -> Result<(), String> {
+        let (topic, index) = partition_of(log);
+        let partition = OffsetCommitRequestPartition::default()
+            .with_partition_index(index)
+            .with_committed_offset(offset as i64);
         let topic = OffsetCommitRequestTopic::default()
-            .with_name(text("a"))
+            .with_name(text(topic))
             .with_partitions(vec![partition]);
         let request = OffsetCommitRequest::default()
             .with_group_id(text(GROUP))
@@ -206,11 +227,24 @@ impl Member<'_> {
             .with_member_id(self.id.clone())
             .with_topics(vec![topic]);
         let result =
-            (self.coordinator).call(7, &request, |it| it.topics[0].partitions[0].error_code)?;
+            (self.coordinator).call(7, &request, |it| it.topics[0].partitions[0].error_code);
+        let result = result.inspect_err(|_| self.unanswered.push((log, offset)))?;
         result.map(drop).map_err(|code| {
             self.generation = None;
             code.to_string()
         })
+    }
+
+    /// Reads back the commit that was just acknowledged.
+    fn check_commit(&mut self, world: &World, log: &str, offset: u64) -> Result<(), String> {
+        let stored = self.coordinator.committed(GROUP, log)?;
+        let is_sent = |it| it == offset || self.unanswered.contains(&(log, it));
+        assert!(
+            stored.try_into().is_ok_and(is_sent),
+            "{log}: the group is at {stored} after a commit of {offset}"
+        );
+        world.count(Count::Commits);
+        Ok(())
     }
 }
 
@@ -251,17 +285,19 @@ impl Monitor {
     }
 }
 
-/// Reads `a-0` and commits its position. It does not know of restores, so the cluster must tell it.
+/// Reads `a-0`, in the end also the other logs, and commits its position. It does not know of restores, so the cluster must tell it.
 pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
     let mut member = Member {
         coordinator: Connection::new(world, 0),
         id: text(""),
         generation: None,
+        consumer_id: None,
+        unanswered: Vec::new(),
     };
     let (log, mut broker) = (LOGS[0], Connection::new(world, rng.usize(..3)));
     // The last commit that was acknowledged, with the number of restores before it.
     let (mut position, mut committed, mut restores) = (None, (0, 0), 0);
-    let (mut monitor, mut consumer_id) = (Monitor::default(), None);
+    let mut monitor = Monitor::default();
     let mut step = || {
         world.persist("the group", |era| {
             // Writers often return first, and may pass its position.
@@ -274,27 +310,18 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
             }
             // It changes between the two protocols. Each join replaces its earlier self.
             if rng.u8(..20) == 0 && world.has_level_3() {
-                consumer_id = consumer_id
+                member.consumer_id = member
+                    .consumer_id
                     .take()
                     .xor(Some(format!("member-{}", rng.u64(..))));
                 member.generation = None;
             }
             position = position.filter(|_| member.generation.is_some());
-            match (member.generation, &consumer_id) {
-                (None, None) => member.join()?,
-                (None, Some(id)) => member.join_as_consumer(id).inspect_err(|_| {
-                    // An earlier process may still hold the instance id, and only a classic join takes it.
-                    if rng.u8(..4) == 0 {
-                        let _ = member.join();
-                    }
-                })?,
-                (Some(epoch), Some(_)) => member.heartbeat(epoch)?,
-                (Some(_), None) => {}
-            }
+            member.stay(&mut rng)?;
             let from = match position {
                 Some(position) => position,
                 None => {
-                    let stored = member.coordinator.committed(GROUP)?.max(0) as u64;
+                    let stored = member.coordinator.committed(GROUP, log)?.max(0) as u64;
                     assert!(
                         (era.restores, stored) >= committed,
                         "the group went back from {} to {stored}",
@@ -309,13 +336,14 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
                 *end = read.end.max(*end);
             }
             position = Some(read.end);
-            member.commit(read.end)?;
+            member.commit(log, read.end)?;
             assert!(
                 read.end <= *end,
                 "the group has committed {}, but has read only up to {end}",
                 read.end
             );
             committed = (era.restores, read.end);
+            member.check_commit(world, log, read.end)?;
             if world.has_level_3() {
                 monitor.follow(&mut broker, era, read.end as i64)?;
             }
@@ -326,11 +354,14 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
         step();
         std::thread::sleep(Duration::from_millis(50));
     }
-    let (end, began) = (world.reference().log(log).end(), Instant::now());
-    while step() < end {
-        assert!(
-            began.elapsed() < HANG_TIMEOUT,
-            "it does not reach the end of {log}"
-        );
-    }
+    world.read_to_end(log, step);
+    world.read_whole_logs(Reader::Member, |log, from| {
+        world.persist("the group", |_| {
+            member.stay(&mut rng)?;
+            let next = advance(world, &mut broker, log, from, 1 << 20, None)?.end;
+            member.commit(log, next)?;
+            member.check_commit(world, log, next)?;
+            Ok(next)
+        })
+    });
 }

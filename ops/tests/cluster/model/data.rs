@@ -4,6 +4,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 use fastrand::Rng;
+use ringwood_core::limits::RECORD_SIZE_MAX;
 use ringwood_core::log::block::batch::{ATTRIBUTES_AT, HEADER_SIZE, seal};
 
 const BATCH_SIZE_MAX: usize = 700_000;
@@ -33,6 +34,18 @@ impl Record {
             noise: 1,
             seed: 0,
         }
+    }
+
+    pub(super) fn large(key: u32) -> Self {
+        Self {
+            size: Some(LARGE_SIZE_MAX / 2),
+            ..Self::small(key)
+        }
+    }
+
+    /// Whether it spans several blocks.
+    pub(super) fn is_large(&self) -> bool {
+        self.size > Some(RECORD_SIZE_MAX)
     }
 
     pub(super) fn key(&self) -> Bytes {

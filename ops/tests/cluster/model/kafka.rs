@@ -13,6 +13,7 @@ use kafka_protocol::records::RecordBatchDecoder;
 use ringwood_core::log::block::batch::{ATTRIBUTES_AT, Batch, CODEC_MASK, HEADER_SIZE, seal};
 use ringwood_testing::kafka::{Raw, text};
 
+use super::coverage::Reader;
 use super::reference::Read;
 use super::{TIMEOUT, World};
 
@@ -123,11 +124,12 @@ impl<'a> Connection<'a> {
         }))
     }
 
-    /// A group's offset in `a-0`, once no transaction can change it.
-    pub(super) fn committed(&mut self, group: &str) -> Result<i64, String> {
+    /// A group's offset in a log, once no transaction can change it.
+    pub(super) fn committed(&mut self, group: &str, log: &str) -> Result<i64, String> {
+        let (topic, partition) = partition_of(log);
         let topic = OffsetFetchRequestTopic::default()
-            .with_name(text("a"))
-            .with_partition_indexes(vec![0]);
+            .with_name(text(topic))
+            .with_partition_indexes(vec![partition]);
         let request = OffsetFetchRequest::default()
             .with_group_id(text(group))
             .with_require_stable(true)
@@ -143,6 +145,7 @@ impl<'a> Connection<'a> {
 /// Checks a `read_committed` fetch as a consumer sees it. Returns the offset at which that continues.
 pub(super) fn check_fetched(
     world: &World,
+    reader: Reader,
     log: &str,
     from: u64,
     data: &PartitionData,
@@ -177,7 +180,9 @@ pub(super) fn check_fetched(
         }
         next = next.max(end);
     }
-    world.reference().check_read(log, from..next, &read, began);
+    world
+        .reference()
+        .check_read(reader, log, from..next, &read, began);
     next
 }
 

@@ -5,8 +5,10 @@
 
 mod access;
 mod audit;
+mod bugs;
 mod cluster;
 mod consumers;
+mod coverage;
 pub(crate) mod data;
 mod kafka;
 mod native;
@@ -18,25 +20,41 @@ mod settings;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
+use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use ringwood_core::bugs::Bug;
 use ringwood_testing::unused_address;
 
 use self::cluster::Cluster;
+use self::coverage::{Count, Counts, Reader};
 use self::operator::Operator;
 use self::reference::Reference;
 use crate::compat::NEWEST;
 
-/// How long the operator acts in one seed.
+/// How long the operator acts at random in one seed.
 const DURATION: Duration = Duration::from_secs(20);
 /// How long a client waits for one reply.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The cleaner has a low priority, so on a busy machine it needs longer than other waits.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(180);
 /// The topics and their partitions. Groups use the first, so it is never deleted.
-const TOPICS: [(&str, &[&str]); 3] = [("a", &["a-0"]), ("b", &["b-0", "b-1"]), ("c", &["c-0"])];
-const LOGS: [&str; 4] = ["a-0", "b-0", "b-1", "c-0"];
+const TOPICS: [(&str, &[&str]); 5] = [
+    ("a", &["a-0"]),
+    ("b", &["b-0", "b-1"]),
+    ("c", &["c-0"]),
+    WHOLE,
+    COMPACTED,
+];
+/// The topics that are trimmed and get random settings. They may have few records left for a reader.
+const CHANGING: &[(&str, &[&str])] = TOPICS.split_at(3).0;
+/// It keeps all records, so no rule excuses a gap. With tiering, they leave the disks at once.
+const WHOLE: (&str, &[&str]) = ("whole", &["whole-0"]);
+/// Only compaction removes its records.
+const COMPACTED: (&str, &[&str]) = ("compacted", &["compacted-0"]);
+const LOGS: [&str; 6] = ["a-0", "b-0", "b-1", "c-0", WHOLE_LOG, COMPACTED.1[0]];
+const WHOLE_LOG: &str = WHOLE.1[0];
 /// The operator's actions that a failure shows.
 const HISTORY_COUNT: usize = 30;
 
@@ -63,6 +81,8 @@ struct Mix {
     kills: bool,
     pauses: bool,
     full_disks: bool,
+    /// It is never drawn. The nodes and the restores run with it.
+    bug: Option<Bug>,
 }
 
 /// Counts the events after which a client may get an error, and must start again.
@@ -77,6 +97,8 @@ struct World {
     mix: Mix,
     began: Instant,
     reference: Mutex<Reference>,
+    /// Without those that the reference keeps.
+    counts: Mutex<Counts>,
     /// A client holds it during each request and its check. The operator locks it to change the era.
     era: RwLock<Era>,
     endpoints: Mutex<Vec<String>>,
@@ -102,13 +124,13 @@ impl Mix {
         self.upgrade == Some("0.1.2")
     }
 
-    fn draw(rng: &mut Rng, seed: u64) -> Self {
+    fn draw(rng: &mut Rng, seed: u64, bug: Option<Bug>) -> Self {
         let mut odds = |percent| rng.u8(..100) < percent;
-        let backups = odds(70);
+        let (backups, shards, transactions) = (odds(70), 1 + u8::from(odds(30)), odds(60));
         Self {
-            shards: 1 + u8::from(odds(30)),
-            transactions: odds(60),
-            offsets: odds(40),
+            shards,
+            transactions,
+            offsets: odds(40) && transactions,
             groups: odds(70),
             leases: odds(50),
             backups,
@@ -121,6 +143,7 @@ impl Mix {
             full_disks: odds(30),
             large: odds(70),
             tiering: seed % 3 != 2,
+            bug,
         }
     }
 }
@@ -132,6 +155,41 @@ impl World {
 
     fn reference(&self) -> MutexGuard<'_, Reference> {
         lock(&self.reference)
+    }
+
+    fn count(&self, count: Count) {
+        lock(&self.counts).add(count, 1);
+    }
+
+    fn all_counts(&self) -> Counts {
+        let mut counts = lock(&self.counts).clone();
+        for (count, _) in &self.reference().checked {
+            counts.add(*count, 1);
+        }
+        counts
+    }
+
+    /// Repeats a read, which returns the next offset, until it has passed all known records of the log.
+    fn read_to_end(&self, log: &str, mut read: impl FnMut() -> u64) {
+        let (end, began) = (self.reference().log(log).end(), Instant::now());
+        while read() < end {
+            assert!(
+                began.elapsed() < PROGRESS_TIMEOUT,
+                "it does not reach the end of {log}"
+            );
+        }
+    }
+
+    /// Reads every log from its start to its end. `read` takes an offset, and returns the next.
+    fn read_whole_logs(&self, reader: Reader, mut read: impl FnMut(&'static str, u64) -> u64) {
+        for log in LOGS {
+            let mut next = 0;
+            self.read_to_end(log, || {
+                next = read(log, next);
+                next
+            });
+            self.count(Count::WholeLogs(reader));
+        }
     }
 
     fn note(&self, event: impl std::fmt::Display) {
@@ -184,16 +242,23 @@ impl World {
 
 type Actor = fn(&World, Rng);
 
-/// Returns the history, if the seed fails.
-fn run(seed: u64) -> Result<(), String> {
+struct Failure {
+    /// The first check that has failed.
+    cause: String,
+    /// The same with the seed, the operator's last actions and the nodes' last warnings.
+    report: String,
+}
+
+fn run(seed: u64, bug: Option<Bug>) -> Result<(), Failure> {
     let mut rng = Rng::with_seed(seed);
-    let mut mix = Mix::draw(&mut rng, seed);
+    let mut mix = Mix::draw(&mut rng, seed, bug);
     let brokers = Vec::from_iter((0..4).map(|_| unused_address()));
     let mut cluster = Cluster::start(&mut mix, &brokers);
     let world = &World {
         mix,
         began: Instant::now(),
         reference: Mutex::default(),
+        counts: Mutex::default(),
         era: RwLock::default(),
         endpoints: Mutex::new(cluster.fleet().endpoints()),
         brokers,
@@ -221,7 +286,11 @@ fn run(seed: u64) -> Result<(), String> {
     ];
     let readers: [(_, Actor, _); 4] = [
         ("native reader", native::read, true),
-        ("native reader", native::read, true),
+        (
+            "other native reader",
+            |world, rng| drop(native::follow(world, rng)),
+            true,
+        ),
         ("Kafka consumer", consumers::consume, true),
         ("group member", consumers::consume_in_group, mix.groups),
     ];
@@ -238,32 +307,42 @@ fn run(seed: u64) -> Result<(), String> {
             operator.create_topics();
             let (writers, readers) = (spawn(&writers), spawn(&readers));
             operator.act();
-            for (stop, threads) in [
-                (&world.stops_writers, writers),
-                (&world.stops_readers, readers),
-            ] {
+            let finish = |stop: &AtomicBool, threads: Vec<ScopedJoinHandle<'_, ()>>| {
                 stop.store(true, Ordering::Relaxed);
                 threads.into_iter().for_each(|it| it.join().unwrap());
-            }
+            };
+            finish(&world.stops_writers, writers);
+            operator.await_archive();
+            world.note("the readers read all logs again");
+            finish(&world.stops_readers, readers);
             operator.settle();
+            let missing = world.all_counts().missing(&mix);
+            assert!(missing.is_empty(), "the seed has not exercised {missing:?}");
         });
     });
     drop(operator);
     let (history, time) = (lock(&world.history), world.began.elapsed());
     let recent = history[history.len().saturating_sub(HISTORY_COUNT)..].join("\n");
-    let Some(failure) = lock(&world.failure).take() else {
+    let counts = world.all_counts();
+    let Some(cause) = lock(&world.failure).take() else {
         let logs = &world.reference().logs;
         let count: usize = logs.values().map(|it| it.records.len()).sum();
-        println!("seed {seed} holds, with {count} records after {time:.0?}: {mix:?}");
-        if time > 4 * DURATION {
-            println!("it was slow:\n{recent}");
+        println!("seed {seed} holds, with {count} records after {time:.0?}: {mix:?}\n{counts}");
+        if time > 4 * DURATION || std::env::var_os("MODEL_HISTORY").is_some() {
+            println!("{recent}");
         }
         return Ok(());
     };
     let warnings = cluster.last_warnings();
-    Err(format!(
-        "MODEL_SEED={seed} fails with {mix:?}\n{recent}\n{failure}\n\n{warnings}"
-    ))
+    let report = format!(
+        "MODEL_SEED={seed} fails with {mix:?}
+{counts}
+{recent}
+{cause}
+
+{warnings}"
+    );
+    Err(Failure { cause, report })
 }
 
 /// `MODEL_SEED` is the first seed, or `fresh`. Further seeds start until `MODEL_SECONDS` have passed.
@@ -277,8 +356,8 @@ fn records_disappear_only_by_documented_rules() {
     let seconds = variable("MODEL_SECONDS").map_or(0, |it| it.parse().unwrap());
     let (began, mut failures) = (Instant::now(), Vec::new());
     for seed in first.. {
-        if let Err(history) = run(seed) {
-            println!("{history}");
+        if let Err(failure) = run(seed, None) {
+            println!("{}", failure.report);
             failures.push(seed);
         }
         if began.elapsed().as_secs() >= seconds {

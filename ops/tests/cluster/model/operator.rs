@@ -20,12 +20,15 @@ use tempfile::TempDir;
 use self::backups::Backup;
 use super::access::Access;
 use super::cluster::{Cluster, binary};
+use super::coverage::{Count, Reader};
 use super::data::{LARGE_SIZE_MAX, Record, pick};
 use super::kafka::partition_of;
 use super::native::Session;
 use super::reference::Log;
 use super::settings::Settings;
-use super::{DURATION, LOGS, TOPICS, World, audit, lock};
+use super::{
+    CHANGING, COMPACTED, DURATION, LOGS, PROGRESS_TIMEOUT, TOPICS, WHOLE, World, audit, lock,
+};
 use crate::kafka::placement::{describe, reassign, reassignments};
 use crate::tiering::Outage;
 
@@ -90,11 +93,18 @@ impl<'a> Operator<'a> {
 
     pub(super) fn create_topics(&mut self) {
         TOPICS.into_iter().for_each(|it| self.create(it));
+        if self.world.has_level_3() {
+            self.tier_whole_topic();
+        }
     }
 
     fn create(&mut self, (topic, logs): (&str, &[&str])) {
         let mut settings = Settings::draw(&mut self.rng, self.world.has_level_3());
-        if self.world.mix.tiering
+        if topic == WHOLE.0 {
+            settings = settings.whole();
+        } else if topic == COMPACTED.0 {
+            settings = settings.compacted();
+        } else if self.world.mix.tiering
             && self.world.has_level_3()
             && (topic == "b" || self.rng.u8(..3) == 0)
         {
@@ -121,27 +131,42 @@ impl<'a> Operator<'a> {
         ));
     }
 
-    /// Acts for [`DURATION`], and ends without a fault.
+    /// Acts at random for [`DURATION`], and prefers more and more what the mix has drawn and the seed has not
+    /// seen yet. It goes on until all that is done, and ends without a fault.
     pub(super) fn act(&mut self) {
         let (mix, began) = (self.world.mix, Instant::now());
-        let mut disaster_at = mix
-            .disaster
-            .then(|| DURATION.mul_f64(0.5 + self.rng.f64() / 3.0));
+        let disaster_at = DURATION.mul_f64(0.5 + self.rng.f64() / 3.0);
         self.change_access();
-        while began.elapsed() < DURATION || disaster_at.is_some() {
+        loop {
+            let (mut missing, time) = (
+                lock(&self.world.counts).missing_actions(&mix),
+                began.elapsed(),
+            );
+            if time > DURATION && missing.is_empty() || time > DURATION + PROGRESS_TIMEOUT {
+                break;
+            }
             self.world.attempt(|_| self.check_nodes());
             if self.fault.is_some() && self.rng.u8(..3) == 0 {
                 self.heal();
             }
+            // The disks of a restored cluster cannot be filled.
+            let may_lose = time > disaster_at && !missing.contains(&Count::FullDisks);
+            missing.retain(|it| *it != Count::Disasters || may_lose);
             let is_new = self.old_nodes.is_empty();
+            let catches_up =
+                is_new && self.fault.is_none() && DURATION.mul_f64(self.rng.f64()) < time;
             match self.rng.u8(..25) {
-                _ if is_new && disaster_at.take_if(|it| began.elapsed() > *it).is_some() => {
-                    self.lose_and_restore();
+                _ if is_new && missing.contains(&Count::Disasters) => self.lose_and_restore(),
+                _ if catches_up && !missing.is_empty() => {
+                    let action = pick(&mut self.rng, &missing);
+                    self.catch_up(action);
                 }
+                _ if time > DURATION && is_new => self.heal(),
+                _ if time > DURATION => self.upgrade_node(),
                 0..3 => self.change_settings(),
                 3 => self.trim(),
                 4..9 => self.cause_fault(),
-                9..20 if !is_new && began.elapsed() > DURATION / 4 => self.upgrade_node(),
+                9..20 if !is_new && time > DURATION / 4 => self.upgrade_node(),
                 9..13 if mix.backups && is_new => {
                     self.start_backup();
                     if !self.backups.is_empty() {
@@ -164,10 +189,19 @@ impl<'a> Operator<'a> {
             }
         }
         self.heal();
-        while !self.old_nodes.is_empty() {
-            self.upgrade_node();
-        }
         self.await_backup();
+    }
+
+    fn catch_up(&mut self, action: Count) {
+        match action {
+            Count::SettingsChanges => self.change_settings(),
+            Count::Trims => self.trim(),
+            Count::Drills if !self.backups.is_empty() => self.drill(),
+            Count::Backups | Count::Drills => self.start_backup(),
+            Count::Recreations => self.recreate_topic(),
+            Count::Replacements => self.replace_node(),
+            fault => self.cause(fault),
+        }
     }
 
     /// Overloads the nodes through other logs, which pushes the model's blocks out of the write caches.
@@ -195,40 +229,56 @@ impl<'a> Operator<'a> {
     }
 
     fn cause_fault(&mut self) {
-        let (mix, name) = (self.world.mix, self.any_node());
-        let fleet = self.cluster.fleet();
-        self.fault = match self.rng.u8(..8) {
+        let (mix, has_disks) = (self.world.mix, !self.cluster.nodes.disks.is_empty());
+        let fault = match self.rng.u8(..8) {
             _ if self.fault.is_some() => return,
-            0 if mix.kills => {
+            0 if mix.kills => Count::KillsOfAll,
+            1..3 if mix.kills => Count::Kills,
+            3..5 if mix.pauses => Count::Pauses,
+            6 if has_disks && self.old_nodes.is_empty() => Count::HungDisks,
+            5..7 if has_disks => Count::FullDisks,
+            _ if self.archive.is_some() => Count::ArchiveOutages,
+            _ => return,
+        };
+        self.cause(fault);
+    }
+
+    fn cause(&mut self, fault: Count) {
+        self.world.count(fault);
+        let name = self.any_node();
+        let fleet = self.cluster.fleet();
+        self.fault = Some(match fault {
+            Count::KillsOfAll => {
                 self.world.note("kill and restart all nodes");
                 let names = Vec::from_iter(std::mem::take(&mut fleet.running).into_keys());
                 return names.iter().for_each(|it| self.serve(it));
             }
-            1..3 if mix.kills => {
+            Count::Kills => {
                 self.world.note(format_args!("kill {name}"));
                 fleet.kill(&name);
-                Some(Fault::Killed(name))
+                Fault::Killed(name)
             }
-            3..5 if mix.pauses => {
+            Count::Pauses => {
                 self.world.note(format_args!("pause {name}"));
                 fleet.signal(&name, Signal::STOP);
-                Some(Fault::Paused(name))
+                Fault::Paused(name)
             }
-            6 if !self.cluster.nodes.disks.is_empty() && self.old_nodes.is_empty() => {
+            Count::HungDisks => {
                 self.world.note("hang a disk");
-                (self.rng.choice(&self.cluster.nodes.disks)).map(|it| Fault::Hung(it.freeze()))
+                Fault::Hung(self.rng.choice(&self.cluster.nodes.disks).unwrap().freeze())
             }
-            5..7 if !self.cluster.nodes.disks.is_empty() => {
+            Count::FullDisks => {
                 let count = self.rng.usize(1..=3);
                 self.world.note(format_args!("fill {count} disks"));
                 let disks = self.rng.choose_multiple(&self.cluster.nodes.disks, count);
-                Some(Fault::Filled(disks.iter().map(|it| it.fill()).collect()))
+                Fault::Filled(disks.iter().map(|it| it.fill()).collect())
             }
-            _ => self.archive.as_ref().map(|(link, _)| {
+            Count::ArchiveOutages => {
                 self.world.note("take the archive away");
-                Fault::Archive(Outage::of(link))
-            }),
-        };
+                Fault::Archive(Outage::of(&self.archive.as_ref().unwrap().0))
+            }
+            other => unreachable!("{other:?} is no fault"),
+        });
     }
 
     fn heal(&mut self) {
@@ -271,6 +321,8 @@ impl<'a> Operator<'a> {
         if self.old_nodes.is_empty() {
             self.run("cluster upgrade");
             self.world.has_old_nodes.store(false, Ordering::Relaxed);
+            self.world.count(Count::Upgrades);
+            self.tier_whole_topic();
         }
     }
 
@@ -285,10 +337,11 @@ impl<'a> Operator<'a> {
     }
 
     fn change_settings(&mut self) {
-        let (topic, logs) = pick(&mut self.rng, &TOPICS);
+        let (topic, logs) = pick(&mut self.rng, CHANGING);
         let settings = self.world.reference().log(logs[0]).settings();
         let settings = settings.changed(&mut self.rng, self.world.has_level_3());
         self.alter(topic, logs, settings);
+        self.world.count(Count::SettingsChanges);
     }
 
     fn alter(&mut self, topic: &str, logs: &[&str], settings: Settings) {
@@ -310,7 +363,8 @@ impl<'a> Operator<'a> {
     }
 
     fn trim(&mut self) {
-        let name = pick(&mut self.rng, &LOGS);
+        let (_, logs) = pick(&mut self.rng, CHANGING);
+        let name = pick(&mut self.rng, logs);
         let before = {
             let mut reference = self.world.reference();
             let log = reference.log(name);
@@ -325,13 +379,14 @@ impl<'a> Operator<'a> {
             false => format!("log trim {name} --before {before}"),
         };
         self.run(&args);
+        self.world.count(Count::Trims);
     }
 
     fn recreate_topic(&mut self) {
         self.heal();
         self.await_backup();
         self.cluster.fleet().await_health();
-        let (world, (topic, logs)) = (self.world, pick(&mut self.rng, &TOPICS[1..]));
+        let (world, (topic, logs)) = (self.world, pick(&mut self.rng, &CHANGING[1..]));
         let mut era = world.era.write().unwrap_or_else(PoisonError::into_inner);
         era.recreations += 1;
         self.backups.clear();
@@ -351,6 +406,7 @@ impl<'a> Operator<'a> {
             });
         }
         self.create((topic, logs));
+        world.count(Count::Recreations);
     }
 
     /// Moves a log's only replica to any other node.
@@ -403,6 +459,7 @@ impl<'a> Operator<'a> {
                 }
             }
         }
+        self.world.count(Count::Reassignments);
     }
 
     /// Replaces a founder, dead or alive, with `n4`. The cluster may also heal itself onto `n4`.
@@ -441,6 +498,7 @@ impl<'a> Operator<'a> {
         }
         fleet.running.remove(&name);
         *lock(&self.world.endpoints) = fleet.endpoints();
+        self.world.count(Count::Replacements);
     }
 
     /// Without faults and writers, everything that must disappear does, and nothing else.
@@ -456,18 +514,18 @@ impl<'a> Operator<'a> {
             let mut settings = world.reference().log(logs[0]).settings();
             settings.lag_max = Some(settings.lag_min + 1);
             self.alter(topic, logs, settings);
-            // The last record is never cleaned, and starts no run.
+            // The second record replaces the first. The last is never cleaned, and starts no run.
             for log in logs {
                 session.append(
                     world,
                     log,
-                    vec![Record::small(u32::MAX), Record::small(u32::MAX - 1)],
+                    [u32::MAX, u32::MAX, u32::MAX - 1].map(Record::small).into(),
                 );
             }
         }
         for log in LOGS {
             world.persist("settling", |_| {
-                let offsets = audit::read_all(&session, &world.reference, log)?;
+                let offsets = audit::read_all(Reader::Audit, &session, &world.reference, log)?;
                 audit::check_settled(&world.reference(), log, &offsets)?;
                 audit::check_disks(
                     self.cluster.fleet(),

@@ -17,10 +17,11 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::Request;
 use ringwood_testing::kafka::{self, text};
 
+use super::coverage::Count;
 use super::data::{Record, Shape, compress, pick};
 use super::kafka::{Connection, partition_of};
 use super::reference::{Batch, Transaction};
-use super::{Era, LOGS, World};
+use super::{DURATION, Era, LOGS, WHOLE_LOG, World};
 
 /// The group whose offsets are sent in transactions.
 const GROUP: &str = "in-transactions";
@@ -47,10 +48,15 @@ struct Producer<'a> {
     open: Option<(usize, Vec<&'static str>)>,
 }
 
-/// Keeps a writer to about 1 MB and 3,000 records a second.
-pub(super) fn rest_after(batch: &Batch) {
+/// Keeps a writer to about 1 MB and 3,000 records a second. Once the seed takes longer than planned, the writer
+/// slows down, so that a slow machine does not get ever more to back up and to read.
+pub(super) fn rest_after(world: &World, batch: &Batch) {
     let micros = 20_000 + batch.size() + 300 * batch.records.len();
-    std::thread::sleep(Duration::from_micros(micros as u64));
+    let lateness = world.began.elapsed().div_duration_f64(DURATION).max(1.0);
+    let until = Instant::now() + Duration::from_micros(micros as u64).mul_f64(lateness.powi(3));
+    while world.writes() && Instant::now() < until {
+        std::thread::sleep(Duration::from_millis(100).min(until - Instant::now()));
+    }
 }
 
 impl<'a> Producer<'a> {
@@ -295,7 +301,7 @@ pub(super) fn produce(world: &World, mut rng: Rng) {
             log = pick(&mut rng, &LOGS);
         }
         match producer.send(log, shape.batch(&mut rng, world.mix.large), shape.codec) {
-            Ok(batch) => rest_after(&batch),
+            Ok(batch) => rest_after(world, &batch),
             Err(Restart) => producer.restart(),
         }
     }
@@ -341,7 +347,7 @@ pub(super) fn transact(world: &World, mut rng: Rng) {
             _ => {
                 let log = pick(&mut rng, &LOGS);
                 let sent = producer.send(log, shape.batch(&mut rng, world.mix.large), shape.codec);
-                sent.map(|it| rest_after(&it))
+                sent.map(|it| rest_after(world, &it))
             }
         };
         if result.is_err() {
@@ -351,18 +357,50 @@ pub(super) fn transact(world: &World, mut rng: Rng) {
         if let (Some((restores, offset)), [None, None, None]) = (expected, open_offsets)
             && rng.bool()
         {
-            let (found, era) = world.persist("OffsetFetch", |era| {
-                Ok((coordinator.committed(GROUP)?, era))
-            });
-            assert!(
-                found == offset || era.restores > restores,
-                "the group is at {found}, but {offset} was the last offset sent in a committed transaction"
-            );
+            check_offset(world, &mut coordinator, restores, offset);
         }
     }
     for producer in &mut producers {
         if producer.end(rng.bool()).is_err() {
             producer.restart();
         }
+    }
+    // Whatever the seed has drawn, the readers get to check a transaction of each outcome.
+    let producer = &mut producers[0];
+    for (commits, offset) in [(true, last_sent + 1), (false, last_sent + 2)] {
+        let transact = |it: &mut Producer<'_>| {
+            for key in 0..2 {
+                it.send(WHOLE_LOG, vec![Record::small(key)], 0)?;
+            }
+            if world.mix.offsets {
+                it.send_offset(offset)?;
+            }
+            it.end(commits)
+        };
+        while transact(producer).is_err() {
+            producer.restart();
+        }
+    }
+    if world.mix.offsets {
+        check_offset(
+            world,
+            &mut coordinator,
+            producer.era.restores,
+            last_sent + 1,
+        );
+    }
+}
+
+/// `offset` is the last that was sent in a committed transaction, after this many restores.
+fn check_offset(world: &World, coordinator: &mut Connection<'_>, restores: u32, offset: i64) {
+    let (found, era) = world.persist("OffsetFetch", |era| {
+        Ok((coordinator.committed(GROUP, LOGS[0])?, era))
+    });
+    if era.restores == restores {
+        assert!(
+            found == offset,
+            "the group is at {found}, but {offset} was the last offset sent in a committed transaction"
+        );
+        world.count(Count::TransactionalCommits);
     }
 }

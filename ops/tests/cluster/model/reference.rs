@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::coverage::{Count, Reader};
 use super::data::Record;
 use super::settings::{Period, Settings};
 
@@ -88,6 +89,8 @@ pub(super) struct Reference {
     batches: Vec<(Arc<Batch>, usize)>,
     /// The batches without an acknowledgement. They may be stored at any time.
     pending: BTreeSet<usize>,
+    /// What readers have checked, with the numbers of the batches and transactions and the timestamps of the records.
+    pub(super) checked: BTreeSet<(Count, usize)>,
 }
 
 impl Batch {
@@ -195,6 +198,7 @@ impl Reference {
     /// Checks the records that a committed-only reader got for these offsets, in a read that began at `began`.
     pub(super) fn check_read(
         &mut self,
+        reader: Reader,
         name: &str,
         offsets: Range<u64>,
         read: &[Read],
@@ -215,6 +219,10 @@ impl Reference {
                     && it.value == record.value(),
                 "{name}: offset {offset} is not the record that was sent"
             );
+            self.checked.insert((Count::Batches(reader), batch.number));
+            if record.is_large() {
+                self.checked.insert((Count::LargeRecords(reader), time));
+            }
             self.place(batch.number, offset - position as u64);
             let placed = self.log(name).records.get_mut(&offset).unwrap();
             placed.seen_at = placed.seen_at.max(began);
@@ -234,9 +242,14 @@ impl Reference {
         let is_missing = |it: &u64| read.binary_search_by_key(it, |it| it.offset).is_err();
         let missing = known.filter(|it| it.1.cleaned_at.is_none()).map(|it| *it.0);
         for offset in Vec::from_iter(missing.filter(is_missing)) {
-            if self.is_aborted(&self.logs[name].records[&offset]) {
-                continue;
+            let placed = &self.logs[name].records[&offset];
+            if let Some(number) = placed.batch.transaction.filter(|_| self.is_aborted(placed)) {
+                self.checked
+                    .insert((Count::AbortedTransactions(reader), number));
             } else if self.may_be_cleaned(name, offset) {
+                let position = offset - self.logs[name].bases[&placed.batch.number];
+                let time = placed.batch.timestamp(position as usize);
+                self.checked.insert((Count::CleanedRecords, time as usize));
                 self.log(name).records.get_mut(&offset).unwrap().cleaned_at = Some(Instant::now());
             } else {
                 self.check_absent(name, offset, "is missing");

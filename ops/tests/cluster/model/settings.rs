@@ -49,6 +49,18 @@ impl Settings {
         }
     }
 
+    /// Nothing removes a record.
+    pub(super) fn whole(mut self) -> Self {
+        (self.compacts, self.deletes, self.age, self.size) = (false, true, None, None);
+        self
+    }
+
+    /// Only compaction removes records.
+    pub(super) fn compacted(mut self) -> Self {
+        (self.compacts, self.deletes) = (true, false);
+        self
+    }
+
     /// Tiering removes no record, and rules out compaction.
     pub(super) fn tiered(mut self, rng: &mut Rng) -> Self {
         let (bytes, millis) = pick(rng, &[(0, -2), (200_000, -2), (-2, 0), (200_000, 2000)]);

@@ -1,11 +1,15 @@
 //! The operator sets, moves and abandons the archive.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ringwood_core::archive::Name;
 use ringwood_testing::{command, eventually, feed};
 
-use super::super::TOPICS;
+use super::super::coverage::Count;
+use super::super::native::Session;
+use super::super::{TOPICS, WHOLE, WHOLE_LOG, lock};
 use super::Operator;
 use crate::backup::stores::Location;
 use crate::tiering::point;
@@ -18,6 +22,38 @@ impl Operator<'_> {
             None => self.use_volume("archive", 0),
         };
         self.run(&format!("cluster set --archive {}", link.display()));
+    }
+
+    /// Call it once the cluster has level 3.
+    pub(super) fn tier_whole_topic(&mut self) {
+        let mut settings = self.world.reference().log(WHOLE_LOG).settings();
+        if self.world.mix.tiering && settings.tiering.replace((-2, 0, false)).is_none() {
+            self.set_archive();
+            self.alter(WHOLE.0, WHOLE.1, settings);
+        }
+    }
+
+    /// Waits until only the archive has the log that keeps all records, and counts the objects that a reader then needs.
+    pub(in super::super) fn await_archive(&mut self) {
+        let (world, Some((link, _))) = (self.world, &self.archive) else {
+            return;
+        };
+        let folder = world.persist("the archive", |era| {
+            let Session {
+                client, runtime, ..
+            } = Session::connect(lock(&world.endpoints).clone(), era)?;
+            let catalog = runtime
+                .block_on(client.catalog())
+                .map_err(|it| it.to_string())?;
+            let archive = catalog.topology().archive.as_ref().unwrap();
+            let group = client.log_id(WHOLE_LOG).unwrap();
+            Ok(format!("{:016x}/logs/{}", archive.id, group.0))
+        });
+        self.cluster.fleet().await_eviction(WHOLE_LOG);
+        // A repeated upload has the same number.
+        let number = |path: &String| Some(Name::parse(path.rsplit_once('/')?.1)?.number);
+        let numbers = BTreeSet::from_iter(link.list(&folder).iter().filter_map(number));
+        lock(&world.counts).add(Count::Objects, numbers.len());
     }
 
     fn volume(&self, number: u32) -> PathBuf {
@@ -83,5 +119,6 @@ impl Operator<'_> {
         for (topic, logs, settings) in tiered {
             self.alter(topic, logs, settings);
         }
+        world.count(Count::ArchiveReplacements);
     }
 }

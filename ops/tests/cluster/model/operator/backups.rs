@@ -5,11 +5,12 @@ use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use ringwood_testing::{feed, json, stderr, unused_address};
+use ringwood_testing::{feed, json, stderr, succeed, unused_address};
 use serde_json::Value;
 
 use super::super::access::Access;
 use super::super::cluster::Cluster;
+use super::super::coverage::{Count, Reader};
 use super::super::data::{Record, pick};
 use super::super::native::Session;
 use super::super::reference::Reference;
@@ -62,6 +63,7 @@ impl Operator<'_> {
             Some(Ok(backup)) => {
                 self.world
                     .note(format_args!("backup {} is complete", backup.id));
+                self.world.count(Count::Backups);
                 self.backups.push(backup);
             }
             Some(Err(error)) => self
@@ -91,8 +93,9 @@ impl Operator<'_> {
             format!("--id {id} --shards 1 --defer {topic}"),
             Instant::now(),
         );
-        let mut cluster = Cluster::restore(location, addresses, &args, brokers);
-        (cluster.fleet()).run(&format!("backup restore-log {location} {topic} --id {id}"));
+        let mut cluster = Cluster::restore(location, addresses, &args, brokers, self.world.mix.bug);
+        let restore_log = format!("backup restore-log {location} {topic} --id {id}");
+        succeed(&mut cluster.command(&restore_log), "");
         let session = Session::connect(cluster.fleet().endpoints(), Era::default()).unwrap();
         lock(reference).restore(backup.time.clone(), restored_at, &backup.ends);
         let access = self.access.check(cluster.fleet(), backup.time.clone());
@@ -113,10 +116,12 @@ impl Operator<'_> {
             std::thread::sleep(Duration::from_millis(pause));
             for log in LOGS {
                 self.world.persist("the restored cluster", |_| {
-                    audit::read_all(&session, &reference, log)
+                    audit::read_all(Reader::Drill, &session, &reference, log)
                 });
             }
         }
+        (self.world.reference().checked).append(&mut lock(&reference).checked);
+        self.world.count(Count::Drills);
     }
 
     /// Loses all nodes, and restores a backup at their addresses. The clients keep their state.
@@ -156,6 +161,7 @@ impl Operator<'_> {
         let count = old_end.saturating_sub(end).min(9000) as u32;
         let backlog = (0..=count).map(|it| Record::small(3_000_000 + it));
         session.append(world, LOGS[0], backlog.collect());
+        world.count(Count::Disasters);
     }
 
     /// It runs beside a backup.
