@@ -223,6 +223,16 @@ UncommittedFenceIgnored,
     ArchiveExpiresNeededObject,
     /// A restore commits the transactions that were open during the backup.
     RestoreCommitsOpenTransactions,
+    /// A checkpoint covers a span whose table is not durable yet.
+    CheckpointBeforeTableSync,
+    /// A table leaves those that a start reads, although its spans are in no map.
+    TableLeavesBeforeMap,
+    /// A span whose checkpoint was lost hides a later write at its position.
+    SpanSurvivesOverwrite,
+    /// A rebuilt segment is read with the spans of the file that it replaced.
+    SpansSurviveReplacement,
+    /// A shared file is deleted before its live spans are copied into their segments.
+    SharedFileDeletedBeforeCopy,
 }
 
 #[cfg(feature = "bugs")]

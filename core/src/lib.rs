@@ -39,6 +39,8 @@ pub mod raft;
 pub mod router;
 #[cfg_attr(not(api_check), doc(hidden))]
 pub mod shard;
+#[doc(hidden)]
+pub mod shared;
 #[cfg(feature = "sim")]
 pub mod sim;
 #[doc(hidden)]

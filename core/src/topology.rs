@@ -555,7 +555,7 @@ impl Topology {
     /// Whether a segment may name ranges in journal files that any number of logs share.
     #[doc(hidden)]
     #[must_use]
-    pub fn has_extents(&self) -> bool {
+    pub fn has_shared_files(&self) -> bool {
         self.level >= Level::V5
     }
 

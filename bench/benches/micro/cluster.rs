@@ -279,6 +279,7 @@ impl Cluster {
         node.spent += started.elapsed();
         while let Some(request) = node.shard.take_request() {
             match request {
+                Request::Share(_) => unreachable!("the setup shares no file"),
                 Request::Report(_) | Request::Clocks(_) | Request::Leadership(..) => {}
                 Request::Expand(..)
                 | Request::ColdRead(_)

@@ -188,13 +188,12 @@ impl Merge {
 }
 
 impl NewPack {
-    /// The file's bytes, and its entries.
-    #[must_use]
-    pub fn encode(&self) -> (Vec<u8>, Vec<Entry>) {
+    /// Puts the file's bytes in `pack`, and returns its entries.
+    pub fn encode(&self, pack: &mut Vec<u8>) -> Vec<Entry> {
         let writes = self
             .writes
             .iter()
             .map(|(segment, at, bytes)| (*segment, *at, &bytes[..]));
-        format::encode(&Vec::from_iter(writes))
+        format::encode(&Vec::from_iter(writes), pack)
     }
 }

@@ -10,6 +10,7 @@
 use crate::frame::sum::crc32c;
 use crate::id::GroupId;
 use crate::limits::SECTOR_SIZE;
+pub use crate::log::segment::span::Segment;
 use bytes::{Buf, BufMut};
 
 const MAGIC: &[u8; 4] = b"RWPK";
@@ -23,9 +24,6 @@ pub const DATA_AT: usize = 2 * HEADER_SIZE;
 /// A write of this size or more goes to its segment.
 pub(super) const PACKED_SIZE_MAX: usize = 64 << 10;
 
-/// A group and a segment number.
-pub type Segment = (GroupId, u32);
-
 /// One write to a segment. It supersedes the segment's earlier entries from `position` on. An entry of
 /// size 0 at position 0 thus records that the segment file has all data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,10 +35,12 @@ pub struct Entry {
     pub(super) stored_size: u32,
 }
 
-/// A pack of these writes, and its entries.
-pub(super) fn encode(writes: &[(Segment, u64, &[u8])]) -> (Vec<u8>, Vec<Entry>) {
+/// Replaces the contents of `pack` by a pack of these writes, and returns its entries.
+pub(super) fn encode(writes: &[(Segment, u64, &[u8])], pack: &mut Vec<u8>) -> Vec<Entry> {
     assert!(writes.len() <= ENTRY_COUNT_MAX, "batches are bounded");
-    let (mut pack, mut entries) = (vec![0; DATA_AT], Vec::new());
+    let mut entries = Vec::new();
+    pack.clear();
+    pack.resize(DATA_AT, 0);
     let mut header = Vec::with_capacity(HEADER_SIZE);
     header.put_slice(MAGIC);
     for field in [0, VERSION, writes.len() as u32] {
@@ -66,7 +66,7 @@ pub(super) fn encode(writes: &[(Segment, u64, &[u8])]) -> (Vec<u8>, Vec<Entry>) 
     let sum = crc32c(&header[8..]);
     header[4..8].copy_from_slice(&sum.to_le_bytes());
     pack[..DATA_AT].copy_from_slice(&header.repeat(2));
-    (pack, entries)
+    entries
 }
 
 /// The entries in the first valid copy of the header.
@@ -103,7 +103,8 @@ mod tests {
     fn the_header_has_the_published_layout_and_survives_mutations() {
         let mut bytes = vec![7; 10];
         bytes.resize(SECTOR_SIZE, 0);
-        let (pack, entries) = encode(&[((GroupId(3), 4), 8192, &bytes)]);
+        let mut pack = vec![1];
+        let entries = encode(&[((GroupId(3), 4), 8192, &bytes)], &mut pack);
         let fields = [1, 1, 3, 4, 8192, 0, 4096, 10, 0]
             .map(u32::to_le_bytes)
             .concat();

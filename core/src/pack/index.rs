@@ -159,6 +159,12 @@ impl PackIndex {
         self.packs.keys().next_back().copied()
     }
 
+    /// The number of packs.
+    #[must_use]
+    pub fn pack_count(&self) -> usize {
+        self.packs.len()
+    }
+
     pub(super) fn next_number(&self) -> u64 {
         self.next_number
     }

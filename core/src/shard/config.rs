@@ -51,8 +51,7 @@ pub struct Setup {
     /// The read lease that the shard grants and uses; 0 for none. If the previous process granted longer
     /// ones, the host must have waited for those to end.
     pub read_lease: Nanos,
-    /// A journal file is linked to segments, not copied, if one log or a few have this percentage of its
-    /// bytes. The host must then ask [`link_of`](super::Query::link_of) about every segment write.
+    /// A journal file is shared, not copied, if logs with large blocks have this percentage of its bytes.
     pub link_share: Option<u64>,
 }
 
@@ -64,7 +63,7 @@ impl Default for Setup {
             balances_leaders: true,
             election_timeouts: Shard::ELECTION_TIMEOUTS,
             read_lease: Nanos(0),
-            // The rest of a linked file stays in use. Flushes below 10 KiB have too much padding to qualify.
+            // The rest of a shared file stays in use. Flushes below 10 KiB have too much padding to qualify.
             link_share: Some(80),
         }
     }

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::upkeep::Need;
-use super::{ColdRead, ColdResult, DeferredReply, Effects, LoadId, ReadBuffer, Shard};
+use super::{ColdRead, ColdResult, DeferredReply, Effects, LoadId, ReadBuffer, Shard, Share};
 use crate::archive::{Import, ImportError, Imported, Offer};
 use crate::clocks::Clocks;
 use crate::frame::code::RefusedReason;
 use crate::frame::{Lane, v2};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
 use crate::log::block::expand::Expansion;
+use crate::log::segment::span::Usage;
 use crate::topology::{Report, Topology};
 
 /// An input of [`Shard::step_event`].
@@ -37,6 +38,8 @@ pub enum Event<'a> {
     ReadCacheSize(usize),
     /// The file system cannot link journal files, so all segments are copied from now on.
     CannotLink,
+    /// The totals of the shared files, for metrics.
+    SharedUsage(Usage),
     /// Answers [`Request::Expand`]. `None` tells the client to retry.
     Expanded(DeferredReply, Option<Bytes>),
     /// Answers [`Request::ColdRead`].
@@ -58,6 +61,8 @@ pub enum Request {
     ColdRead(Box<ColdRead>),
     /// The result of an [`Event::Import`]. Each has one, in order.
     Imported(Result<Imported, ImportError>),
+    /// Make a journal file a shared file.
+    Share(Share),
     /// Pass this on to the catalog.
     Report(Report),
     /// The peer only needs wire version 1. Dial it again at once.
@@ -80,6 +85,7 @@ impl Shard {
             Event::Message(_, v2::Message::FollowerTimes(_))
             | Event::ReadCacheSize(_)
             | Event::CannotLink
+            | Event::SharedUsage(_)
             | Event::Expanded(..)
             | Event::ArchiveAlarms(_) => Need::ShortTurn,
             _ => Need::Visit,
@@ -123,7 +129,8 @@ impl Shard {
                 self.cx.deadline = self.cx.now;
             }
             Event::ReadCacheSize(size) => self.reader.set_cache_limit(size),
-            Event::CannotLink => self.storage.set_link_share(None),
+            Event::CannotLink => self.storage.set_sharing(None, 0),
+            Event::SharedUsage(usage) => self.cx.counters.shared = usage,
             Event::Expanded(reply, blocks) => {
                 let payload = blocks.map(|it| [it].into_iter().collect());
                 (self.cx.effects).push(reply.into_effect(payload, &mut self.cx.encoder));

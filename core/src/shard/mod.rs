@@ -69,7 +69,7 @@ pub use requests::{ColdRead, ColdResult, DeferredReply};
 pub use shape::Shape;
 pub(crate) use status::limit_alarms;
 #[doc(hidden)]
-pub use storage::JournalLink;
+pub use storage::Share;
 
 use bytes::Bytes;
 
@@ -157,17 +157,21 @@ impl Shard {
     #[doc(hidden)]
     pub const ELECTION_TIMEOUTS: (Nanos, Nanos) = (peers::ELECTION_MIN, peers::ELECTION_MAX);
 
-    /// How many of the `left` zeros for [`Query::slot_to_fill`] the caller writes now; `None` if it must wait.
+    /// How many of `left` bytes the host writes now in the background; `None` if it must wait. Zeros for
+    /// [`Query::slot_to_fill`] must keep up with the journal, and copies out of shared files yield to it.
     #[doc(hidden)]
-    pub fn pace_fill(&mut self, left: u64) -> Option<u64> {
+    pub fn pace_write(&mut self, left: u64, keeps_up: bool) -> Option<u64> {
         let (pace, shape) = (&mut self.cx.pace, &self.cx.shape);
-        let rate = pace.write_rate(0, shape.ring.file_size);
+        let rate = match keeps_up {
+            true => pace.write_rate(0, shape.ring.file_size),
+            false => pace.limit().map_or(u64::MAX, |(rate, _)| rate),
+        };
         let size = common::Pace::write_size(rate).min(shape.segment_write_size as u64 / 2);
         let size = size
             .next_multiple_of(crate::limits::SECTOR_SIZE as u64)
             .min(left);
         (pace.write_due() <= self.cx.now).then(|| {
-            pace.on_write(size, rate.saturating_mul(2));
+            pace.on_write(size, rate.saturating_mul(1 + u64::from(keeps_up)));
             size
         })
     }

@@ -225,7 +225,9 @@ impl Shard {
         for slot in self.replicas.groups.slots() {
             self.replicas.groups[slot].extend_lease_promise(self.cx.now.after(setup.read_lease));
         }
-        self.storage.set_link_share(setup.link_share);
+        // An earlier process may have shared the files before the open one.
+        let open_file = (self.cx.shape.ring).file_of(self.replicas.journal.last_lsn());
+        self.storage.set_sharing(setup.link_share, open_file);
     }
 
     fn open_group(

@@ -1,7 +1,7 @@
 //! What a host may read from a shard. Nothing here changes the shard.
 
 use super::observe::{Election, Timings};
-use super::{JournalLink, SegmentWriteId, Shard, storage};
+use super::{Shard, storage};
 use crate::archive::Tier;
 use crate::frame::v2::ClusterState;
 use crate::id::{GroupId, Nanos, NodeId};
@@ -28,14 +28,7 @@ impl<'a> Query<'a> {
         self.0.replicas.groups.len() * usize::from(self.0.cx.topology.has_catalog())
     }
 
-    /// The link that an [`Effect::SegmentWrite`](super::Effect::SegmentWrite) must create along with its file.
-    pub fn link_of(self, write: SegmentWriteId) -> Option<JournalLink> {
-        let (file, size) = self.0.storage.link_of(write)?;
-        let slot = self.0.cx.shape.ring.slot_of(file);
-        Some(JournalLink { slot, size })
-    }
-
-    /// The slot that the journal enters next, once it is clear that the open file will not be linked. If
+    /// The slot that the journal enters next, once it is clear that the open file will not be shared. If
     /// that slot gets a new file, the caller should fill it with zeros beforehand.
     pub fn slot_to_fill(self) -> Option<u32> {
         storage::slot_after_copied_file(&self.0.replicas)

@@ -117,7 +117,6 @@ impl Shard {
     }
 
     fn advance_groups(&mut self) {
-        self.storage().expire_link_wait();
         let mut election_count = 0;
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
@@ -135,6 +134,7 @@ impl Shard {
             borrow!(self, Storage).advance_segments(slot, &self.repair);
         }
         self.route_events();
+        borrow!(self, Storage).advance_sharing(&self.repair);
         borrow!(self, Storage).advance_write_queue(&self.repair);
         if let Some(aged) = self.requests().maybe_retain() {
             self.peers().report_clocks(aged);
@@ -208,7 +208,7 @@ impl Shard {
     }
 
     /// Whether the open write batch waits for the write in flight. Each batch is padded to a sector, so a fast
-    /// stream of small ones would keep its file from being linked. Readers cannot see an open batch.
+    /// stream of small ones would keep its file from being shared. Readers cannot see an open batch.
     fn keeps_gathering(&mut self) -> bool {
         let (now, journal) = (self.cx.now, &self.replicas.journal);
         let gathers = journal.is_writing()

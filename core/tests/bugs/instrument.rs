@@ -51,6 +51,11 @@ impl Instrument {
             | Bug::FullFollowerMissesTrim
             | Bug::NoOpNotRetried
             | Bug::UnstorableRecordsBlockTrim => None,
+            // Caught by the crash states in `core/src/sim/world/disk/shared/tests.rs`.
+            Bug::TableLeavesBeforeMap
+            | Bug::SpanSurvivesOverwrite
+            | Bug::SpansSurviveReplacement
+            | Bug::SharedFileDeletedBeforeCopy => None,
             // Caught by longer runs, in `core/tests/it/seeds.rs`.
             Bug::OneClockExpiresRecords => None,
             // Caught by the model test, in `ops/tests/cluster/model/bugs.rs`.

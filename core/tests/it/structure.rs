@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 /// Each list has the top layer first. The modules of one layer do not import each other.
 const CORE: &[&str] = &[
     "sim",
-    "compaction pack router",
+    "compaction pack router shared",
     "catalog client shard",
     "archive",
     "clocks",

@@ -9,12 +9,11 @@ use ringwood_core::frame::Lane;
 use ringwood_core::frame::message::Body;
 use ringwood_core::frame::v2::Received;
 use ringwood_core::id::{ClusterId, ConnectionId, GroupId, Incarnation, Nanos, NodeId, ShardId};
-use ringwood_core::log::segment::link::LinkMap;
 use ringwood_core::placement::Placement;
 use ringwood_core::shard::observe::Observation;
 use ringwood_core::shard::{
     ColdRead, Config, Effect, Effects, Event, Input, LogName, OpenError, Outgoing, Query, Request,
-    SegmentWriteId, Setup, Shape, Shard, Source, Voter, WIRE_VERSION, directory_tag,
+    Setup, Shape, Shard, Share, Source, Voter, WIRE_VERSION, directory_tag,
 };
 use ringwood_core::topology::{Level, Report, Topology};
 
@@ -77,6 +76,8 @@ pub(crate) struct Node {
     pub(crate) notices: Vec<String>,
     /// Fetches that wait for the archive.
     pub(crate) cold_reads: VecDeque<ColdRead>,
+    /// The last file to share. In `pending`, an empty segment write with its id stands for it.
+    share: Option<Share>,
     /// Reports for the catalog.
     pub(super) reports: Vec<Report>,
     /// The latest readings of the peers' clocks.
@@ -136,6 +137,7 @@ impl Node {
             closed: Vec::new(),
             notices: Vec::new(),
             cold_reads: VecDeque::new(),
+            share: None,
             reports: Vec::new(),
             clocks: None,
         }
@@ -161,43 +163,34 @@ impl Node {
         Ok(())
     }
 
-    /// From the next start on, links the journal files of which hot logs have `share` percent.
+    /// From the next start on, shares the journal files of which hot logs have `share` percent.
     pub(crate) fn enable_links(&mut self, share: u64, level: Level) {
         let fixed = Topology::fixed(&self.config.voters, &self.config.logs, &Placement::SINGLE);
         let topology = Arc::make_mut(self.topology.insert(Arc::new(fixed)));
         (topology.level, self.setup.link_share) = (level, Some(share));
     }
 
-    /// The journal slot that a pending operation links.
-    pub(crate) fn linked_slot(&self, operation: &Effect) -> Option<u32> {
-        let Effect::SegmentWrite { write, .. } = operation else {
-            return None;
-        };
-        Some(self.shard.as_ref()?.query().link_of(*write)?.slot)
+    /// The file that a pending operation shares.
+    pub(crate) fn share_of(&self, operation: &Effect) -> Option<&Share> {
+        let is_it = |it: &&Share| matches!(operation, Effect::SegmentWrite { write, .. } if *write == it.write);
+        self.share.as_ref().filter(is_it)
     }
 
-    /// What a reader would see after a segment write. A link's blocks come from the journal as it is now.
-    pub(super) fn resolve(&self, write: SegmentWriteId, buffer: &Bytes) -> Bytes {
-        let Some(link) = self
-            .shard
-            .as_ref()
-            .and_then(|shard| shard.query().link_of(write))
-        else {
-            return buffer.clone();
-        };
-        let read =
-            |at: u64, size: usize| buffer.slice(at as usize..buffer.len().min(at as usize + size));
-        let map = LinkMap::find(read).expect("a valid map");
-        let mut bytes = buffer.to_vec();
-        bytes.resize(link.size as usize, 0);
-        let journal = |at, size| self.disk.read(File::Journal(link.slot), at, size);
-        map.fill(0, &mut bytes, journal)
-            .expect("a readable journal");
-        bytes.into()
+    /// What readers would see of each span, and where. The blocks come from the journal as it is now.
+    pub(super) fn resolve(&self, share: &Share) -> Vec<(File, u64, Bytes)> {
+        let spans = share.spans.iter().map(|span| {
+            let (range, (group, number)) = (span.range(), span.segment);
+            let mut bytes = vec![0; (range.end - range.start) as usize];
+            let journal = |at, size| self.disk.read(File::Journal(share.slot), at, size);
+            (span.fill(range.start, &mut bytes, journal)).expect("a readable journal");
+            (File::Segment(group, number), range.start, bytes.into())
+        });
+        spans.collect()
     }
 
     pub(super) fn crash(&mut self) {
         (self.shard, self.held_read, self.clocks) = (None, None, None);
+        self.share = None;
         self.cold_reads.clear();
         self.reports.clear();
         self.pending.clear();
@@ -283,6 +276,17 @@ impl Node {
                     shard.step_event(self.now, event, &mut effects);
                 }
                 Request::ColdRead(read) => self.cold_reads.push_back(*read),
+                Request::Share(share) => {
+                    let (group, number) = share.spans[0].segment;
+                    effects.list.push(Effect::SegmentWrite {
+                        write: share.write,
+                        group,
+                        number,
+                        position: share.spans[0].range().start,
+                        buffer: Bytes::new(),
+                    });
+                    self.share = Some(share);
+                }
                 Request::Report(report) => self.reports.push(report),
                 Request::Clocks(clocks) => self.clocks = Some(*clocks),
                 // Tests read the roles from the replicas.
@@ -319,9 +323,11 @@ impl Node {
         }
     }
 
-    fn perform_on_disk(&mut self, mut operation: Effect) {
-        if let Effect::SegmentWrite { write, buffer, .. } = &mut operation {
-            *buffer = self.resolve(*write, buffer);
+    fn perform_on_disk(&mut self, operation: Effect) {
+        if let Some(share) = self.share_of(&operation) {
+            for (file, position, bytes) in self.resolve(share) {
+                self.disk.write(file, position, &bytes);
+            }
         }
         let mut is_held = false;
         if let Effect::Load { source, .. } = operation

@@ -1,23 +1,27 @@
 //! Turns a shard's read into reads of files, and their results into slices. It performs none of them.
 //!
-//! A segment's bytes are in a pack, else in its linked journal file, else in its own file. Bytes that a
-//! pack or a journal file has lost read as zeros.
+//! A segment's bytes are in a pack, else in a shared file, else in its linked journal file, else in its own
+//! file. Bytes that any but the last has lost read as zeros.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::segment::link::LinkMap;
 use ringwood_core::pack::Segment;
 use ringwood_core::shard::ReadBuffer;
+use ringwood_core::shared::Spans;
 
-use super::Packs;
 use super::packs::InPacks;
 use super::split_read::SplitRead;
+use super::{Directory, Packs};
 use crate::ring::{File, IoError, read_memory_size};
 
-/// The most file reads that one read has in flight. Each may hold a pack's descriptor.
-pub(crate) const PART_COUNT_MAX: usize = 16;
+/// The most file reads that one read has in flight: enough for a reader's 512 KiB in blocks of 8 KiB.
+pub(crate) const PART_COUNT_MAX: usize = 64;
+/// The most files that those have opened.
+const OPENED_COUNT_MAX: usize = 16;
 
 const SECTOR: u64 = SECTOR_SIZE as u64;
 
@@ -52,6 +56,22 @@ impl Part {
         }
     }
 
+    /// The read of a journal file that supplies the start of a range, if the map has that.
+    fn mapped(file: &File, map: &LinkMap, range: Range<u64>) -> Option<Self> {
+        let sources = map.adjacent_sources(range);
+        let mut part = Self::new(
+            Some(file),
+            sources.first()?.start..sources.last()?.end,
+            true,
+        );
+        let relative = |position: u64| (position - part.position) as usize;
+        let wanted = sources
+            .iter()
+            .map(|it| relative(it.start)..relative(it.end));
+        part.wanted = wanted.collect();
+        Some(part)
+    }
+
     fn wanted_size(&self) -> u64 {
         self.wanted.iter().map(|range| range.len() as u64).sum()
     }
@@ -63,10 +83,16 @@ pub(crate) struct FileRead {
     file: File,
     /// `None` for a file that is not a segment.
     segment: Option<Segment>,
+    /// The segment's spans, if it has any, the directory of their files, and whether the page cache has those.
+    spans: Option<(Spans, Arc<Directory>, bool)>,
+    /// The shared file that was opened last; `None` in it if that file does not exist.
+    shared: Option<(u64, Option<File>)>,
     /// The positions that `result` still lacks.
     rest: Range<u64>,
     /// The current round of file reads, in the order of their bytes.
     parts: Vec<Part>,
+    /// The files that this round has opened.
+    opened_count: usize,
     /// The results of the reads that the search for the link's map has asked for.
     map_reads: Vec<Bytes>,
     shortage: Option<IoError>,
@@ -78,12 +104,19 @@ impl FileRead {
         Self {
             file,
             segment,
+            spans: None,
+            shared: None,
             rest: position..position + size as u64,
             parts: Vec::new(),
+            opened_count: 0,
             map_reads: Vec::new(),
             shortage: None,
             result: ReadBuffer::default(),
         }
+    }
+
+    pub(crate) fn set_spans(&mut self, spans: Spans, directory: &Arc<Directory>, is_cached: bool) {
+        self.spans = (!spans.is_empty()).then(|| (spans, Arc::clone(directory), is_cached));
     }
 
     /// The file, position and size that a part must read next; `None` if it needs no read.
@@ -187,7 +220,11 @@ impl FileRead {
 
     fn plan_round(&mut self, packs: &Packs) -> Result<(), IoError> {
         let mut rest = self.rest.clone();
-        while !rest.is_empty() && self.parts.len() < PART_COUNT_MAX {
+        self.opened_count = 0;
+        while !rest.is_empty()
+            && self.parts.len() < PART_COUNT_MAX
+            && self.opened_count < OPENED_COUNT_MAX
+        {
             let part = match self.part_at(packs, rest.clone()) {
                 Ok(part) => part,
                 Err(error) if self.parts.is_empty() => return Err(error),
@@ -201,12 +238,13 @@ impl FileRead {
     }
 
     /// The read that supplies the start of a range.
-    fn part_at(&self, packs: &Packs, range: Range<u64>) -> Result<Part, IoError> {
+    fn part_at(&mut self, packs: &Packs, range: Range<u64>) -> Result<Part, IoError> {
         let Range { start, mut end } = range;
         let place = self.segment.map(|segment| packs.open_at(segment, start));
         let mut is_padded = false;
         match place.transpose()? {
             Some(InPacks::Here { file, stored, size }) => {
+                self.opened_count += 1;
                 let size = size.min(end - start);
                 let stored = stored.start..stored.end.min(stored.start + size);
                 let mut part = Part::new(file.as_ref(), stored, true);
@@ -216,17 +254,29 @@ impl FileRead {
             Some(InPacks::From(next)) => (end, is_padded) = (end.min(next), true),
             Some(InPacks::Nowhere) | None => {}
         }
+        if let Some((spans, directory, is_cached)) = &self.spans
+            && let Some(span) = spans.get(spans.partition_point(|it| it.range().end <= start))
+        {
+            is_padded = true;
+            if start < span.range().start {
+                end = end.min(span.range().start);
+            } else {
+                end = end.min(span.range().end);
+                if self.shared.as_ref().is_none_or(|it| it.0 != span.file) {
+                    self.opened_count += 1;
+                    self.shared = Some((span.file, directory.open_shared(span.file, *is_cached)?));
+                }
+                // Without the shared file, the span has been copied into the segment's own file.
+                if let Some((_, Some(file))) = &self.shared {
+                    let padding = || Part::new(None, start..end, true);
+                    return Ok(Part::mapped(file, &span.map, start..end).unwrap_or_else(padding));
+                }
+            }
+        }
         if let Some(link) = self.file.link()
             && let Some(Some(map)) = link.map.get()
         {
-            let sources = map.adjacent_sources(start..end);
-            if let Some((first, last)) = sources.first().zip(sources.last()) {
-                let mut part = Part::new(Some(&link.file), first.start..last.end, true);
-                let relative = |position: u64| (position - part.position) as usize;
-                let wanted = sources
-                    .iter()
-                    .map(|it| relative(it.start)..relative(it.end));
-                part.wanted = wanted.collect();
+            if let Some(part) = Part::mapped(&link.file, map, start..end) {
                 return Ok(part);
             }
             if start < map.position() {

@@ -6,13 +6,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ringwood_core::id::{GroupId, Nanos};
-use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SEGMENT_OPEN_MAX};
+use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SECTOR_SIZE, SEGMENT_OPEN_MAX};
 use ringwood_core::log::recovery::DiskFault;
 use ringwood_core::shard::{SegmentWriteId, Shortage, Source};
+use ringwood_core::shared::{self, SharedFiles, TABLE_COUNT};
 use ringwood_core::topology::Topology;
 
-use crate::disk::linker::{Done, LinkRequest, Linker};
+use crate::disk::linker::{Done, Linker};
 use crate::disk::packs::queue::PackQueue;
+use crate::disk::shared::workers::SharedWorkers;
 use crate::disk::sweep::Sweeper;
 use crate::disk::{self, Calibration, Directory, DiskError, Packs, SegmentWrite, StoredTogether};
 use crate::ring::{Family, File, IoError, Waker, WriteMode};
@@ -34,12 +36,13 @@ const CREATE_DESCRIPTOR_COUNT: usize = 2;
 /// One shard's open files.
 #[derive(Debug)]
 pub(crate) struct Files {
-    directory: Arc<Directory>,
+    pub(crate) directory: Arc<Directory>,
     writer: Worker<Vec<SegmentWrite>, StoredTogether>,
     /// Segment writes for the next batch.
     next_batch: Vec<SegmentWrite>,
     is_storing: bool,
     pub(crate) linker: Linker,
+    pub(crate) shared: SharedWorkers,
     sweeper: Sweeper,
     pub(crate) packer: PackQueue,
     rebuilder: Worker<RebuildRequest, RebuildDone>,
@@ -69,9 +72,6 @@ pub(crate) struct Files {
 
 /// A request to delete a group's segments below a number.
 type Removal = (GroupId, u32);
-
-/// The result of creating a linked segment.
-type Linked = (SegmentWriteId, Result<(), DiskError>);
 
 /// A deletion and its result.
 type Removed = (Removal, Result<(), DiskError>);
@@ -166,17 +166,25 @@ impl Files {
         directory.discard_unfinished()?;
         let packs = Arc::new(Packs::open(&directory)?);
         let writer = start_writer(Arc::clone(&directory), waker.clone());
-        let rebuilder = start_rebuilder(Arc::clone(&directory), Arc::clone(&packs), waker.clone());
-        let linker = Linker::start(&directory, &waker);
+        let shared = Arc::new(SharedFiles::open(&directory.shared(), TABLE_COUNT)?);
+        let rebuilder = start_rebuilder(
+            Arc::clone(&directory),
+            Arc::clone(&packs),
+            Arc::clone(&shared),
+            waker.clone(),
+        );
+        let linker = Linker::start(&directory, Arc::clone(&shared), &waker);
+        let workers = SharedWorkers::start(&directory, &shared, &waker);
         let sweeper = Sweeper::start(Arc::clone(&directory), waker.clone());
         let packer = PackQueue::start(Arc::clone(&directory), packs, waker.clone());
-        let remover = start_remover(Arc::clone(&directory), waker);
+        let remover = start_remover(Arc::clone(&directory), shared, waker);
         Ok(Self {
             directory,
             writer: writer.map_err(OpenError::Thread)?,
             next_batch: Vec::new(),
             is_storing: false,
             linker: linker.map_err(OpenError::Thread)?,
+            shared: workers.map_err(OpenError::Thread)?,
             sweeper: sweeper.map_err(OpenError::Thread)?,
             packer: packer.map_err(OpenError::Thread)?,
             rebuilder: rebuilder.map_err(OpenError::Thread)?,
@@ -260,39 +268,22 @@ impl Files {
         self.segment_to_write(group, number)
     }
 
-    /// Starts to create a linked segment. `take_linked` returns the result.
-    pub(crate) fn link(&mut self, request: LinkRequest) {
-        self.deleted.remove(&request.segment.0);
-        self.segments.remove(&request.segment);
-        self.creating.insert(request.segment);
-        self.linker.link(request);
-    }
-
-    /// The result of a finished link. Also installs the journal's new files.
-    ///
-    /// # Errors
-    /// If a journal file cannot be replaced.
-    pub(crate) fn take_linked(&mut self, now: Nanos) -> Result<Option<Linked>, DiskError> {
-        while let Some(done) = self.linker.take_done(now) {
-            match done {
-                Done::Replaced(slot, Ok(file)) => {
-                    self.journal[slot as usize] = file;
-                    self.sweeper.on_replaced();
-                }
-                Done::Filled(..) => {}
-                Done::Replaced(_, Err(error)) if error.shortage().is_none() => return Err(error),
-                Done::Replaced(_, Err(error)) => self.free_descriptors(&error),
-                Done::Linked {
-                    request, result, ..
-                } => {
-                    let (group, number) = request.segment;
-                    self.creating.remove(&request.segment);
-                    let result = result.map(|file| self.cache(group, number, &file));
-                    return Ok(Some((request.write, result)));
-                }
+    /// A finished request of the linker. The journal's new files are installed.
+    pub(crate) fn take_linked(&mut self, now: Nanos) -> Option<Done> {
+        let done = self.linker.take_done(now)?;
+        match &done {
+            Done::Replaced(slot, Ok(file)) => {
+                self.journal[*slot as usize] = file.clone();
+                self.sweeper.on_replaced();
             }
+            Done::Replaced(_, Err(error)) | Done::MadeFree(_, Err(error)) => {
+                self.free_descriptors(error)
+            }
+            Done::Filled(..) => return Some(done),
+            Done::Shared { .. } | Done::MadeFree(..) => {}
         }
-        Ok(None)
+        self.shared.on_changed();
+        Some(done)
     }
 
     /// Queues a segment write for the next batch. `take_stored` returns the result.
@@ -337,6 +328,7 @@ impl Files {
         }
         if let Some(key) = done.replaced {
             self.sweeper.on_deleted();
+            self.shared.on_changed();
             let (group, number) = key;
             let is_old = |segment: &Segment| {
                 let file = &segment.file;
@@ -384,6 +376,7 @@ impl Files {
         if let Some(((group, below), removed)) = self.remover.take() {
             self.is_removing = false;
             self.sweeper.on_deleted();
+            self.shared.on_changed();
             match removed {
                 Err(error) if error.shortage().is_some() => {
                     self.free_descriptors(&error);
@@ -522,16 +515,36 @@ impl Files {
                 return Err(DiskFault { errno });
             }
         };
-        let own = || disk::read(&file, position, size);
         let bytes = match source {
             Source::Segment { group, number } => {
+                let own = || self.read_with_spans(&file, (group, number), (position, size));
                 self.packs().read((group, number), (position, size), own)
             }
-            _ => own(),
+            _ => disk::read(&file, position, size),
         };
         bytes.map_err(|error| DiskFault {
             errno: errno_of(error),
         })
+    }
+
+    fn read_with_spans(
+        &self,
+        file: &File,
+        segment: (GroupId, u32),
+        (position, size): (u64, usize),
+    ) -> Result<Bytes, IoError> {
+        let own = disk::read(file, position, size)?;
+        // Startup reads the header of every segment, and needs no map for that.
+        if position + size as u64 <= SECTOR_SIZE as u64 {
+            return Ok(own);
+        }
+        let (disk, mut bytes) = (self.directory.shared(), own.to_vec());
+        let spans = self.shared.files.load(&disk, segment);
+        match spans.and_then(|it| shared::fill(&disk, &it, (position, size), &mut bytes)) {
+            Ok(()) => Ok(bytes.into()),
+            Err(DiskError::Io { error, .. }) => Err(error),
+            Err(_) => Err(IoError::Device),
+        }
     }
 
     /// An error opening a file that may be intact. If there is one, discard the recovered state.
@@ -567,6 +580,7 @@ fn start_writer(
 fn start_rebuilder(
     directory: Arc<Directory>,
     packs: Arc<Packs>,
+    shared: Arc<SharedFiles>,
     waker: Waker,
 ) -> std::io::Result<Worker<RebuildRequest, RebuildDone>> {
     // One step at a time, plus a discard, which the shard does not wait for.
@@ -588,6 +602,7 @@ fn start_rebuilder(
             },
             RebuildStep::Replace { write, keeps_old } => {
                 let result = (packs.unpack(&directory, (group, number)))
+                    .and_then(|()| shared.detach(&mut directory.shared(), (group, number)))
                     .and_then(|()| directory.replace_segment(group, number, keeps_old));
                 RebuildDone {
                     write: Some(write),
@@ -607,13 +622,16 @@ fn start_rebuilder(
 /// Starts the worker for deletions. Unlinking a large file can take milliseconds.
 fn start_remover(
     directory: Arc<Directory>,
+    shared: Arc<SharedFiles>,
     waker: Waker,
 ) -> std::io::Result<Worker<Removal, Removed>> {
-    Worker::start("removal", 1, waker, move |to_remove: Removal| {
-        (
-            to_remove,
-            directory.remove_segments(to_remove.0, to_remove.1),
-        )
+    Worker::start("removal", 1, waker, move |(group, below): Removal| {
+        let removed = (shared.release(&directory.shared(), group, below))
+            .and_then(|()| directory.remove_segments(group, below));
+        if removed.is_ok() && below == u32::MAX {
+            shared.forget(group);
+        }
+        ((group, below), removed)
     })
 }
 

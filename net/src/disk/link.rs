@@ -1,4 +1,4 @@
-//! Creates and reads linked segments, and replaces the journal files that they keep.
+//! Replaces the journal files that have become shared files, and reads the linked segments of earlier releases.
 //!
 //! A journal file with a second name must never be overwritten. Its replacement is allocated before
 //! the link is made, so that a full disk cannot stop the journal.
@@ -7,15 +7,14 @@ use bytes::Bytes;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::{JOURNAL_FILE_SIZE, SECTOR_SIZE};
 use ringwood_core::log::segment::link::LinkMap;
-use ringwood_core::shard::JournalLink;
 use rustix::fs::{AtFlags, FallocateFlags, OFlags};
 use rustix::io::Errno;
 
 use super::segments::relative_path;
 use super::split_read::read_around_errors;
 use super::{
-    Directory, DiskError, journal_name, log_name, make_blocking, read_plain, sync_directory,
-    sync_file, write_all,
+    Directory, DiskError, journal_name, make_blocking, read_plain, sync_directory, sync_file,
+    write_all,
 };
 use crate::ring::{AlignedBuffer, File, IoError};
 
@@ -43,40 +42,6 @@ impl Directory {
         }
     }
 
-    /// Durably creates a linked segment that starts with `head`. A failure leaves no files behind.
-    pub(super) fn link_segment(
-        &self,
-        (group, number): (GroupId, u32),
-        head: &[u8],
-        link: JournalLink,
-    ) -> Result<File, DiskError> {
-        let name = relative_path(group, number, "");
-        let path = self.path.join(&name);
-        let create = || {
-            self.allocate_spare(link.slot)?;
-            let (log, _) = self.make_child(&log_name(group))?;
-            // A crash may have left either file.
-            self.unlink_segment(group, number)?;
-            let file = self.open_file(&name, OFlags::RDWR | OFlags::CREATE)?;
-            write_all(&file, head, 0, &path)?;
-            rustix::fs::ftruncate(&file, link.size).map_err(DiskError::io("extending", &path))?;
-            let (old, new) = (journal_name(link.slot), format!("{name}{LINK_SUFFIX}"));
-            rustix::fs::linkat(&self.fd, old, &self.fd, new, AtFlags::empty())
-                .map_err(DiskError::io("linking a journal file to", &path))?;
-            let file = self.attach_link(&name, file)?;
-            let journal = file
-                .link()
-                .ok_or(DiskError::Missing { path: path.clone() })?;
-            sync_file(&file, &path)?;
-            // Makes the link count durable.
-            sync_file(&journal.file, &path)?;
-            sync_directory(&log.fd, &log.path)?;
-            sync_directory(&self.fd, &self.path)?;
-            Ok(file)
-        };
-        create().inspect_err(|_| _ = self.unlink_segment(group, number))
-    }
-
     /// Deletes a segment that no checkpoint names, with its journal file.
     pub(super) fn unlink_segment(&self, group: GroupId, number: u32) -> Result<(), DiskError> {
         self.unlink(&relative_path(group, number, LINK_SUFFIX))?;
@@ -96,7 +61,7 @@ impl Directory {
     }
 
     /// The file reads as zeros. It is not filled while files are linked: that would write every byte twice.
-    fn allocate_spare(&self, slot: u32) -> Result<(), DiskError> {
+    pub(super) fn allocate_spare(&self, slot: u32) -> Result<(), DiskError> {
         let name = spare_name(slot);
         let path = self.path.join(&name);
         let stat = rustix::fs::statat(&self.fd, &name, AtFlags::empty());

@@ -1,13 +1,16 @@
-//! The worker thread that links segments and prepares new journal files, and the journal writes that wait
-//! for one.
+//! The worker thread that turns journal files into shared files and prepares new ones, and the journal writes
+//! that wait for one.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use ringwood_core::id::{GroupId, Nanos};
-use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SEGMENT_WRITE_COUNT_MAX};
+use ringwood_core::id::Nanos;
+use ringwood_core::limits::{
+    GATHER_COUNT_MAX, JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SEGMENT_WRITE_COUNT_MAX,
+};
 use ringwood_core::log::Store;
-use ringwood_core::shard::{JournalLink, SegmentWriteId};
+use ringwood_core::pack::PackWrite;
+use ringwood_core::shard::Share;
+use ringwood_core::shared::SharedFiles;
 
 use super::{Directory, DiskError};
 use crate::ring::{File, Waker};
@@ -18,18 +21,11 @@ const RETRY_DELAY: Nanos = Nanos::from_millis(20);
 
 const SLOT_COUNT: usize = JOURNAL_FILE_COUNT as usize;
 
-/// A linked segment to create.
-#[derive(Debug)]
-pub(crate) struct LinkRequest {
-    pub(crate) write: SegmentWriteId,
-    pub(crate) segment: (GroupId, u32),
-    pub(crate) head: Bytes,
-    pub(crate) link: JournalLink,
-}
-
 #[derive(Debug)]
 enum Request {
-    Link(LinkRequest),
+    Share(Share),
+    /// Cancel the spans that this write would overlap.
+    MakeFree(PackWrite),
     Replace(u32),
     /// One step of filling a slot's replacement. Steps are short, so that they delay nothing else.
     Fill {
@@ -40,13 +36,15 @@ enum Request {
 }
 
 #[derive(Debug)]
-pub(super) enum Done {
-    Linked {
-        request: LinkRequest,
-        result: Result<File, DiskError>,
+pub(crate) enum Done {
+    Shared {
+        share: Share,
+        /// False if the file cannot be shared.
+        result: Result<bool, DiskError>,
         /// The journal file has a second name now.
         is_linked: bool,
     },
+    MadeFree(PackWrite, Result<(), DiskError>),
     Replaced(u32, Result<File, DiskError>),
     /// The position of the next step.
     Filled(u32, Result<u64, DiskError>),
@@ -66,16 +64,29 @@ pub(crate) struct Linker {
 }
 
 impl Linker {
-    pub(super) fn start(directory: &Arc<Directory>, waker: &Waker) -> std::io::Result<Self> {
+    pub(super) fn start(
+        directory: &Arc<Directory>,
+        shared: Arc<SharedFiles>,
+        waker: &Waker,
+    ) -> std::io::Result<Self> {
         let is_linked = std::array::from_fn(|slot| directory.review_journal(slot as u32));
         let directory = Arc::clone(directory);
         let work = move |request| match request {
-            Request::Link(request) => Done::Linked {
-                result: directory.link_segment(request.segment, &request.head, request.link),
-                is_linked: directory.review_journal(request.link.slot),
-                request,
+            Request::Share(share) => Done::Shared {
+                result: shared.add(&mut directory.shared(), share.slot, &share.spans),
+                is_linked: directory.review_journal(share.slot),
+                share,
             },
-            Request::Replace(slot) => Done::Replaced(slot, directory.replace_journal(slot)),
+            Request::MakeFree(write) => {
+                let result =
+                    shared.make_free(&mut directory.shared(), write.segment, write.position);
+                Done::MadeFree(write, result)
+            }
+            Request::Replace(slot) => {
+                let result = directory.replace_journal(slot);
+                shared.on_journal_replaced();
+                Done::Replaced(slot, result)
+            }
             Request::Fill {
                 slot,
                 position,
@@ -83,8 +94,13 @@ impl Linker {
             } => Done::Filled(slot, directory.fill_spare(slot, position, size)),
         };
         Ok(Self {
-            // The links, a replacement and a step of filling.
-            worker: Worker::start("links", SEGMENT_WRITE_COUNT_MAX + 2, waker.clone(), work)?,
+            // The segment writes, those that are being gathered, and one request of each other kind.
+            worker: Worker::start(
+                "links",
+                SEGMENT_WRITE_COUNT_MAX + GATHER_COUNT_MAX + 3,
+                waker.clone(),
+                work,
+            )?,
             is_linked,
             filled_sizes: [0; SLOT_COUNT],
             is_filling: false,
@@ -93,8 +109,12 @@ impl Linker {
         })
     }
 
-    pub(super) fn link(&self, request: LinkRequest) {
-        self.worker.submit(Request::Link(request));
+    pub(crate) fn share(&self, share: Share) {
+        self.worker.submit(Request::Share(share));
+    }
+
+    pub(crate) fn make_free(&self, write: PackWrite) {
+        self.worker.submit(Request::MakeFree(write));
     }
 
     /// Continues to fill a slot's replacement with zeros, if it has one. The same thread puts it in the
@@ -140,12 +160,13 @@ impl Linker {
     pub(super) fn take_done(&mut self, now: Nanos) -> Option<Done> {
         let done = self.worker.take()?;
         match &done {
-            Done::Linked {
-                request, is_linked, ..
+            Done::Shared {
+                share, is_linked, ..
             } => {
-                self.is_linked[request.link.slot as usize] = *is_linked;
-                self.filled_sizes[request.link.slot as usize] = 0;
+                self.is_linked[share.slot as usize] = *is_linked;
+                self.filled_sizes[share.slot as usize] = 0;
             }
+            Done::MadeFree(..) => {}
             // After an error the file is used as it is.
             Done::Filled(slot, result) => {
                 self.is_filling = false;

@@ -9,7 +9,10 @@
 //!               journal.persist          two sectors: how far the journal was durable
 //!               pins                     two sectors: starts of this node, and of the others
 //!               log-<group>/segment-<8 digits>
-//!               log-<group>/segment-<8 digits>.journal   the journal file that holds its blocks, if any
+//!               log-<group>/segment-<8 digits>.map       which of its blocks are in shared files
+//!               log-<group>/segment-<8 digits>.journal   a journal file that an earlier release has linked
+//!               shared/<12 digits>.journal   a former journal file with blocks of many logs
+//!               shared/<12 digits>.table     whose blocks those are
 //!               packs/pack-<12 digits>       small segment writes of many logs
 //! ```
 //!
@@ -29,6 +32,7 @@ pub(crate) mod owner;
 pub(super) mod packs;
 pub(super) mod read_retry;
 mod segments;
+pub(super) mod shared;
 mod split_read;
 mod sweep;
 
@@ -59,6 +63,8 @@ pub use link::{LINK_SUFFIX, spare_name};
 #[doc(hidden)]
 pub use packs::{PACKS_DIRECTORY, PackIndex, Packed, Packs};
 pub use segments::{log_name, segment_name};
+#[doc(hidden)]
+pub use shared::{SHARED_DIRECTORY, SharedReader, SharedWriter, shared_path};
 
 /// How files are opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

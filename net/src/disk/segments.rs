@@ -16,6 +16,12 @@ use crate::ring::{File, IoError};
 /// Suffix of a segment being rebuilt.
 const REPLACEMENT: &str = ".new";
 
+/// Suffix of the list of a segment's spans in shared files.
+pub(super) const MAP_SUFFIX: &str = ".map";
+
+/// Suffix of a map that is being replaced.
+const NEW_MAP: &str = ".map.new";
+
 /// Suffix of a corrupt segment that is kept because it may hold the only copy of some records.
 const LOST: &str = ".lost";
 
@@ -23,7 +29,7 @@ const LOST: &str = ".lost";
 const LOST_LINK: &str = ".lost.journal";
 
 impl Directory {
-    /// Deletes the segments of `group` below a number, with their `.lost` and journal files.
+    /// Deletes the segments of `group` below a number, with their maps, `.lost` and journal files.
     ///
     /// # Errors
     /// `Io`.
@@ -35,8 +41,8 @@ impl Directory {
             opened => opened?,
         };
         let mut is_changed = false;
-        for suffix in [LOST_LINK, LOST, LINK_SUFFIX, ""] {
-            let numbers = numbers(&log, &path, "segment-", suffix)?;
+        for suffix in [LOST_LINK, LOST, LINK_SUFFIX, "", NEW_MAP, MAP_SUFFIX] {
+            let numbers: Vec<u32> = numbers(&log, &path, "segment-", suffix)?;
             for number in numbers.into_iter().filter(|number| *number < below) {
                 self.unlink(&relative_path(group, number, suffix))?;
                 is_changed = true;
@@ -239,7 +245,12 @@ pub(super) fn relative_path(group: GroupId, number: u32, suffix: &str) -> String
 }
 
 /// The sorted numbers in the entries named `{prefix}{number}{suffix}`.
-fn numbers(fd: &OwnedFd, path: &Path, prefix: &str, suffix: &str) -> Result<Vec<u32>, DiskError> {
+pub(super) fn numbers<T: Ord + std::str::FromStr>(
+    fd: &OwnedFd,
+    path: &Path,
+    prefix: &str,
+    suffix: &str,
+) -> Result<Vec<T>, DiskError> {
     let entries = Dir::read_from(fd).map_err(DiskError::io("listing", path))?;
     let mut numbers = Vec::new();
     for entry in entries {
@@ -247,7 +258,7 @@ fn numbers(fd: &OwnedFd, path: &Path, prefix: &str, suffix: &str) -> Result<Vec<
         let name = OsStr::from_bytes(entry.file_name().to_bytes()).to_str();
         let number = |name: &str| {
             let number = name.strip_prefix(prefix)?.strip_suffix(suffix)?;
-            number.parse::<u32>().ok()
+            number.parse::<T>().ok()
         };
         let number = name.and_then(number);
         numbers.extend(number);

@@ -1,16 +1,16 @@
-//! Frees the parts of former journal files that no segment needs.
+//! Frees the parts of linked journal files that no segment needs. Only earlier releases wrote such links.
 //!
-//! Several logs can link one journal file, and it exists until the last of them deletes its segment. A sweep
+//! Several logs may have linked one journal file, and it exists until the last of them deletes its segment. A sweep
 //! punches holes wherever none of the remaining segments has blocks. It keeps no state, so a crash only
 //! delays it. It leaves a file alone unless it has found a segment with a valid map for each of its names.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 
 use ringwood_core::id::{GroupId, Nanos};
-use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SECTOR_SIZE};
+use ringwood_core::limits::JOURNAL_FILE_COUNT;
 use ringwood_core::log::segment::link::LinkMap;
+use ringwood_core::shared::holes;
 use rustix::fs::{AtFlags, FallocateFlags, OFlags, Stat};
 use rustix::io::Errno;
 
@@ -184,7 +184,10 @@ impl Directory {
             is_known &= map.is_some() && is_name(link_name(segment))?;
             needed.extend(map.iter().flat_map(LinkMap::sources));
         }
-        for hole in holes(needed).into_iter().filter(|_| is_known) {
+        for hole in holes(needed, HOLE_SIZE_MIN)
+            .into_iter()
+            .filter(|_| is_known)
+        {
             let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             may_be_interrupted();
             rustix::fs::fallocate(&file, mode, hole.start, hole.end - hole.start)
@@ -228,25 +231,9 @@ fn allocated_size(stat: &Stat) -> u64 {
     512 * stat.st_blocks as u64
 }
 
-/// The ranges of whole sectors in a journal file that hold nothing of `needed`.
-fn holes(mut needed: Vec<Range<u64>>) -> Vec<Range<u64>> {
-    const SECTOR: u64 = SECTOR_SIZE as u64;
-    needed.push(JOURNAL_FILE_SIZE..JOURNAL_FILE_SIZE);
-    needed.sort_unstable_by_key(|range| range.start);
-    let (mut holes, mut start) = (Vec::new(), 0);
-    for range in needed {
-        let end = range.start - range.start % SECTOR;
-        if end >= start + HOLE_SIZE_MIN {
-            holes.push(start..end);
-        }
-        start = start.max(range.end.next_multiple_of(SECTOR));
-    }
-    holes
-}
-
 #[cfg(test)]
 mod tests {
-    use ringwood_core::shard::JournalLink;
+    use ringwood_core::limits::SECTOR_SIZE;
 
     use super::*;
     use crate::disk::{Access, read};
@@ -255,6 +242,19 @@ mod tests {
 
     /// The part of the journal file that holds blocks.
     const USED_SIZE: usize = 6 << 20;
+
+    /// Links segment 0 of a group to the first journal file, as release 0.1.4 did.
+    fn link_segment(directory: &Directory, group: GroupId, map: &LinkMap) {
+        let path = directory.segment_path(group, 0);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        let head = [vec![9; HEAD_SIZE], map.encode(HEAD_SIZE as u32).unwrap()].concat();
+        std::fs::write(&path, head).unwrap();
+        let size = (HEAD_SIZE as u64 + map.size()).next_multiple_of(SECTOR_SIZE as u64);
+        let file = std::fs::File::options().write(true).open(&path).unwrap();
+        file.set_len(size).unwrap();
+        let link = format!("{}{LINK_SUFFIX}", path.display());
+        std::fs::hard_link(directory.path().join(journal_name(0)), link).unwrap();
+    }
 
     /// A journal whose first file three logs have linked. It is still in its slot.
     struct Fixture {
@@ -293,10 +293,7 @@ mod tests {
                 at += size + 16 * below(2) * below(300);
             }
             for (group, map) in (0..).map(GroupId).zip(maps) {
-                let head = [vec![9; HEAD_SIZE], map.encode(HEAD_SIZE as u32).unwrap()].concat();
-                let size = (HEAD_SIZE as u64 + map.size()).next_multiple_of(SECTOR_SIZE as u64);
-                let link = JournalLink { slot: 0, size };
-                directory.link_segment((group, 0), &head, link).unwrap();
+                link_segment(&directory, group, &map);
             }
             Self {
                 directory,

@@ -283,6 +283,7 @@ impl EventLoop {
             }
             Request::ColdRead(it) => self.tell(now, Event::ColdRead(&it, ColdResult::Unavailable)),
             Request::Imported(result) => _ = link.imports.pop_front().map(|it| it.send(result)),
+            Request::Share(share) => self.share(now, share),
             Request::Report(report) => link.send(ShardEvent::Report(link.shard, report)),
             Request::Redial(peer, lane) => _ = self.peers.find(peer, lane).map(|it| it.downgrade()),
             Request::Refused(peer, why) => self.notices.peer_refused(peer, &why),

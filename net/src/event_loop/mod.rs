@@ -231,6 +231,7 @@ impl EventLoop {
         self.report_packed(now)?;
         self.report_rebuilds(now)?;
         self.files.on_removed(now)?;
+        self.maintain_shared_files(now);
         self.retry_reads(now);
         self.follow_moves();
         self.peers.refresh_addresses(now, &mut self.notices);
@@ -289,6 +290,7 @@ impl EventLoop {
             self.accept_at,
             self.reads.deadline(),
             self.files.packer.deadline(),
+            self.files.shared.deadline(),
         ];
         let latest = now.after(Nanos(SLEEP_MAX.as_nanos() as u64));
         deadlines.into_iter().flatten().fold(latest, Nanos::min)

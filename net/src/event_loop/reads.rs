@@ -59,9 +59,16 @@ impl EventLoop {
             Source::Segment { group, number } => Some((group, number)),
             Source::Journal { .. } | Source::Pins | Source::Persist => None,
         };
+        let spans = segment.map(|segment| self.files.shared.spans(segment));
         match self.files.source(read.source) {
+            Ok(_) if matches!(spans, Some(None)) => self.reads.defer(now, read),
             Ok(file) => {
-                let progress = FileRead::new(file, segment, read.position, read.size);
+                let mut progress = FileRead::new(file, segment, read.position, read.size);
+                if let Some(spans) = spans.flatten() {
+                    let first = spans.partition_point(|it| it.range().end <= read.position);
+                    let is_cached = self.files.shared.prefetch.on_read(now, &spans[first..]);
+                    progress.set_spans(spans, &self.files.directory, is_cached);
+                }
                 self.advance_read(now, read, progress);
             }
             Err(error) if error.shortage().is_some() => self.reads.defer(now, read),
@@ -102,9 +109,9 @@ impl EventLoop {
         }
     }
 
-    /// Retries the deferred reads, if they are due.
+    /// Retries the deferred reads, if they are due or a segment's spans have been read.
     pub(crate) fn retry_reads(&mut self, now: Nanos) {
-        if self.reads.retry_at.is_some_and(|at| at <= now) {
+        if self.files.shared.take_loaded() || self.reads.retry_at.is_some_and(|at| at <= now) {
             self.reads.retry_at = None;
             for read in std::mem::take(&mut self.reads.deferred) {
                 self.read(now, read);

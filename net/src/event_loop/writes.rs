@@ -4,10 +4,10 @@ use bytes::Bytes;
 use ringwood_core::id::{GroupId, Nanos};
 use ringwood_core::limits::{SECTOR_SIZE, SEGMENT_WRITE_SIZE};
 use ringwood_core::log::journal::Store;
-use ringwood_core::shard::{Event, Input, SegmentWriteId, Shortage};
+use ringwood_core::shard::{Event, Input, SegmentWriteId, Share, Shortage};
 
 use super::{EventLoop, Job, Write};
-use crate::disk::linker::LinkRequest;
+use crate::disk::linker::Done;
 use crate::disk::packs::PackWrite;
 use crate::disk::{DiskError, SegmentStored, SegmentWrite, StoredTogether};
 use crate::failure::NodeFailure;
@@ -17,7 +17,7 @@ use crate::ring::{IoError, WriteMode};
 const UNBATCHED_SIZE_MIN: usize = SEGMENT_WRITE_SIZE / 4;
 
 impl EventLoop {
-    /// Links, packs, batches or directly performs a segment write.
+    /// Packs, batches or directly performs a segment write.
     pub(super) fn write_segment(
         &mut self,
         now: Nanos,
@@ -31,48 +31,56 @@ impl EventLoop {
         // Release 0.1.0 cannot read packs.
         let log_count = self.shard.query().upgraded_log_count();
         let is_packed = (self.files.packer).wants(segment, position, buffer.len(), log_count);
-        match self.shard.query().link_of(write) {
-            // The segment was written before, and its checkpoint lost. The shard copies instead.
-            Some(_) if is_packed => self.report_segment(now, write, Some(Shortage::Space)),
-            Some(link) => self.files.link(LinkRequest {
+        let is_free = self.files.shared.files.is_free(segment, position);
+        if is_packed || !is_free {
+            let write = PackWrite {
                 write,
                 segment,
-                head: buffer,
-                link,
-            }),
-            None if is_packed => {
-                let write = PackWrite {
-                    write,
-                    segment,
-                    position,
-                    buffer,
-                };
-                self.files.packer.push(now, write);
+                position,
+                buffer,
+            };
+            match is_free {
+                true => self.files.packer.push(now, write),
+                false => self.files.linker.make_free(write),
             }
-            None => match self.files.segment_for(group, number, position) {
-                Ok(Some(file)) if buffer.len() >= UNBATCHED_SIZE_MIN && position > 0 => {
-                    let token = Job::Write(Write::Segment(write)).token();
-                    let mode = WriteMode::DurableInPieces;
-                    self.ring.write(token, &file, position, [buffer], mode);
-                    self.segment_writes.push((write, group, number));
-                    self.writes_in_flight += 1;
-                }
-                Ok(file) => self.files.store_together(SegmentWrite {
-                    write,
-                    group,
-                    number,
-                    position,
-                    buffer,
-                    file,
-                }),
-                Err(error) => self.report_segment(now, write, shortage_of(Err(error))?),
-            },
+            return Ok(());
+        }
+        match self.files.segment_for(group, number, position) {
+            Ok(Some(file)) if buffer.len() >= UNBATCHED_SIZE_MIN && position > 0 => {
+                let token = Job::Write(Write::Segment(write)).token();
+                let mode = WriteMode::DurableInPieces;
+                self.ring.write(token, &file, position, [buffer], mode);
+                self.segment_writes.push((write, group, number));
+                self.writes_in_flight += 1;
+            }
+            Ok(file) => self.files.store_together(SegmentWrite {
+                write,
+                group,
+                number,
+                position,
+                buffer,
+                file,
+            }),
+            Err(error) => self.report_segment(now, write, shortage_of(Err(error))?),
         }
         Ok(())
     }
 
+    /// Starts to make a journal file a shared file.
+    pub(super) fn share(&mut self, now: Nanos, share: Share) {
+        let packer = &self.files.packer;
+        // A packed write whose checkpoint was lost would hide the span. The shard copies instead.
+        match (share.spans.iter()).any(|it| packer.has_from(it.segment, it.range().start)) {
+            true => self.report_segment(now, share.write, Some(Shortage::Space)),
+            false => self.files.linker.share(share),
+        }
+    }
+
     /// Tells the shard that a segment write is durable, or which resource it lacked.
     fn report_segment(&mut self, now: Nanos, write: SegmentWriteId, shortage: Option<Shortage>) {
+        if shortage == Some(Shortage::Space) {
+            self.files.shared.on_changed();
+        }
         let refused = |shortage| Input::SegmentRefused(write, shortage);
         let input = shortage.map_or(Input::SegmentStored(write), refused);
         self.shard.step(now, input, &mut self.effects);
@@ -114,36 +122,66 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Reports finished links to the shard, and starts the journal writes whose new file is ready.
+    /// Reports the linker's finished work, and starts the journal writes whose new file is ready.
     pub(crate) fn report_links(&mut self, now: Nanos) -> Result<(), NodeFailure> {
-        while let Some((write, result)) = self.files.take_linked(now)? {
-            let input = match result {
-                Ok(()) => Input::SegmentStored(write),
-                Err(
-                    error @ DiskError::Io {
-                        error: IoError::Device,
-                        ..
-                    },
-                ) => return Err(error.into()),
-                // The shard copies the blocks instead.
-                Err(error) => {
-                    if error.shortage().is_none() {
-                        self.tell(now, Event::CannotLink);
-                        let text = "segments will be copied from the journal, not linked to it";
-                        self.notices.report(format!("{text}: {error}"));
+        while let Some(done) = self.files.take_linked(now) {
+            match done {
+                Done::Shared { share, result, .. } => self.report_shared(now, &share, result)?,
+                Done::MadeFree(it, result) => match shortage_of(result)? {
+                    None => {
+                        self.write_segment(now, it.write, it.segment, it.position, it.buffer)?
                     }
-                    Input::SegmentRefused(write, error.shortage().unwrap_or(Shortage::Space))
-                }
-            };
-            self.shard.step(now, input, &mut self.effects);
+                    shortage => self.report_segment(now, it.write, shortage),
+                },
+                Done::Replaced(_, result) => _ = shortage_of(result.map(drop))?,
+                Done::Filled(..) => {}
+            }
         }
         if let Some(slot) = self.shard.query().slot_to_fill() {
             self.files
                 .linker
-                .fill(slot, |left| self.shard.pace_fill(left));
+                .fill(slot, |left| self.shard.pace_write(left, true));
         }
         let mut released = self.files.linker.release(now).into_iter();
         released.try_for_each(|store| self.store(store))
+    }
+
+    /// The shard copies the blocks of a file that could not be shared.
+    fn report_shared(
+        &mut self,
+        now: Nanos,
+        share: &Share,
+        result: Result<bool, DiskError>,
+    ) -> Result<(), DiskError> {
+        let shortage = match result {
+            Ok(is_shared) => (!is_shared).then_some(Shortage::Space),
+            Err(
+                error @ DiskError::Io {
+                    error: IoError::Device,
+                    ..
+                },
+            ) => return Err(error),
+            Err(error) => error.shortage().or_else(|| {
+                self.tell(now, Event::CannotLink);
+                let text = "segments will be copied from the journal, not linked to it";
+                self.notices.report(format!("{text}: {error}"));
+                Some(Shortage::Space)
+            }),
+        };
+        self.report_segment(now, share.write, shortage);
+        Ok(())
+    }
+
+    /// Advances the background work on shared files.
+    pub(super) fn maintain_shared_files(&mut self, now: Nanos) {
+        let pace = || self.shard.pace_write(u64::MAX, false);
+        if let Some((error, usage)) = self.files.shared.advance(now, pace) {
+            self.tell(now, Event::SharedUsage(usage));
+            if let Some(error) = error {
+                let text = "the space of shared files cannot be freed";
+                self.notices.report(format!("{text}: {error}"));
+            }
+        }
     }
 
     /// Reports finished segment rebuild steps to the shard.

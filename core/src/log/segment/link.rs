@@ -1,6 +1,6 @@
-//! Linked segments, whose blocks stay in the journal file that they were first written to.
+//! Maps of a log's blocks in a journal file, for [spans](super::span) and for linked segments.
 //!
-//! That file gets a second name beside the segment. The segment has a hole in place of the blocks, and
+//! Releases 0.1.1 to 0.1.4 wrote linked segments. The journal file has a second name beside the segment. The segment has a hole in place of the blocks, and
 //! the hole starts with two copies of a map of them. Readers fill the hole through the map, so they
 //! see an ordinary segment.
 //!
@@ -36,19 +36,29 @@ const MAP_SIZE_MAX: usize = 64 << 10;
 const EXTENT_COUNT_MAX: usize = (MAP_SIZE_MAX - EXTENTS_AT) / EXTENT_SIZE;
 
 /// Extents that are at most this far apart in the journal file share one read.
-const GAP_SIZE_MAX: u64 = 64 << 10;
+const GAP_SIZE_MAX: u32 = 64 << 10;
 
 /// Adjacent blocks in the journal file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Extent {
     /// Bytes of all earlier extents.
-    offset: u64,
+    offset: u32,
     /// Where it starts in the journal file.
-    source: u64,
-    size: u64,
+    source: u32,
+    size: u32,
 }
 
-/// Where a linked segment's blocks are in its journal file.
+impl Extent {
+    fn end(&self) -> u32 {
+        self.source + self.size
+    }
+
+    fn sources(&self) -> Range<u64> {
+        self.source.into()..self.end().into()
+    }
+}
+
+/// Where consecutive blocks of a segment are in a journal file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkMap {
     /// The position of the first block in the segment.
@@ -58,13 +68,23 @@ pub struct LinkMap {
 }
 
 impl LinkMap {
+    /// An empty map for blocks that start at this position of their segment.
+    #[must_use]
+    pub fn at(position: u64) -> Self {
+        let extents = Vec::new();
+        Self { position, extents }
+    }
+
     /// Adds bytes of the journal file. Returns false if the map is full, or they precede earlier ones.
     pub fn push(&mut self, source: u64, size: u64) -> bool {
-        let (offset, count) = (self.size(), self.extents.len());
+        if size == 0 || source + size > JOURNAL_FILE_SIZE {
+            return false;
+        }
+        let (offset, source, size) = (self.size() as u32, source as u32, size as u32);
+        let count = self.extents.len();
         match self.extents.last_mut() {
-            _ if size == 0 || source + size > JOURNAL_FILE_SIZE => return false,
-            Some(last) if source == last.source + last.size => last.size += size,
-            Some(last) if source < last.source + last.size => return false,
+            Some(last) if source == last.end() => last.size += size,
+            Some(last) if source < last.end() => return false,
             _ if count == EXTENT_COUNT_MAX => return false,
             _ => self.extents.push(Extent {
                 offset,
@@ -73,6 +93,12 @@ impl LinkMap {
             }),
         }
         true
+    }
+
+    /// The same blocks, from another position of their segment on.
+    pub(crate) fn moved_to(mut self, position: u64) -> Self {
+        self.extents.shrink_to_fit();
+        Self { position, ..self }
     }
 
     /// Where the first block is in the segment.
@@ -85,13 +111,15 @@ impl LinkMap {
     /// Bytes of all blocks.
     #[must_use]
     pub fn size(&self) -> u64 {
-        self.extents.last().map_or(0, |it| it.offset + it.size)
+        self.extents
+            .last()
+            .map_or(0, |it| (it.offset + it.size).into())
     }
 
     /// The ranges of the journal file that hold the blocks, ascending.
     #[doc(hidden)]
-    pub fn sources(&self) -> impl Iterator<Item = Range<u64>> {
-        self.extents.iter().map(|it| it.source..it.source + it.size)
+    pub fn sources(&self) -> impl ExactSizeIterator<Item = Range<u64>> {
+        self.extents.iter().map(Extent::sources)
     }
 
     /// Both copies, for a head of `position` bytes. `None` if they do not fit in the hole.
@@ -103,8 +131,8 @@ impl LinkMap {
         put_u32(&mut bytes, POSITION_AT, position);
         put_u32(&mut bytes, COUNT_AT, self.extents.len() as u32);
         for extent in &self.extents {
-            bytes.put_u32_le(extent.source as u32);
-            bytes.put_u32_le(extent.size as u32);
+            bytes.put_u32_le(extent.source);
+            bytes.put_u32_le(extent.size);
         }
         bytes.resize(encoded_size(self.extents.len()), 0);
         let sum = checksum(&bytes);
@@ -166,18 +194,21 @@ impl LinkMap {
         };
         let mut sources: Vec<Range<u64>> = Vec::new();
         for extent in self.clipped(from, range.end - self.position) {
-            let gap = sources.last().map_or(0, |last| extent.source - last.end);
+            let gap = sources
+                .last()
+                .map_or(0, |last| extent.source - last.end as u32);
             // A read of its own would cost two sectors too.
-            if gap > (extent.size / 4).clamp(2 * SECTOR_SIZE as u64, GAP_SIZE_MAX) {
+            if gap > (extent.size / 4).clamp(2 * SECTOR_SIZE as u32, GAP_SIZE_MAX) {
                 break;
             }
-            sources.push(extent.source..extent.source + extent.size);
+            sources.push(extent.sources());
         }
         sources
     }
 
     /// The parts of the extents between two offsets.
     fn clipped(&self, from: u64, to: u64) -> impl Iterator<Item = Extent> {
+        let [from, to] = [from, to].map(|offset| offset.min(self.size()) as u32);
         let first = self
             .extents
             .partition_point(|it| it.offset + it.size <= from);
@@ -206,13 +237,13 @@ impl LinkMap {
         let from = position.saturating_sub(self.position);
         let to = (position + bytes.len() as u64).saturating_sub(self.position);
         let wanted: Vec<Extent> = self.clipped(from, to).collect();
-        for near in wanted.chunk_by(|a, b| b.source - (a.source + a.size) <= GAP_SIZE_MAX) {
+        for near in wanted.chunk_by(|a, b| b.source - a.end() <= GAP_SIZE_MAX) {
             let last = near[near.len() - 1];
-            let start = near[0].source - near[0].source % SECTOR_SIZE as u64;
-            let size = (last.source + last.size - start) as usize;
-            let found = read(start, size.next_multiple_of(SECTOR_SIZE))?;
+            let start = near[0].source - near[0].source % SECTOR_SIZE as u32;
+            let size = (last.end() - start) as usize;
+            let found = read(start.into(), size.next_multiple_of(SECTOR_SIZE))?;
             for extent in near {
-                let at = (self.position + extent.offset - position) as usize;
+                let at = (self.position + u64::from(extent.offset) - position) as usize;
                 let target = &mut bytes[at..at + extent.size as usize];
                 let source = found.get((extent.source - start) as usize..);
                 let source = source.unwrap_or_default();

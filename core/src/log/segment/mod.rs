@@ -27,6 +27,8 @@ pub mod footer;
 pub mod lead_in;
 #[doc(hidden)]
 pub mod link;
+#[doc(hidden)]
+pub mod span;
 
 use std::fmt;
 

@@ -35,6 +35,8 @@ pub struct Counters {
     pub journal_bytes: u64,
     /// Bytes read from the journal, because their blocks had left the write cache.
     pub journal_read_bytes: u64,
+    /// The shared files, as the host has last reported them.
+    pub shared: crate::log::segment::span::Usage,
 }
 
 /// The memory of the read cache.

@@ -6,21 +6,21 @@
 mod checkpoint;
 mod discard;
 mod heads;
-mod link;
 mod lost;
 mod marker;
 mod reclaim;
 mod relocate;
+mod round;
 mod segments;
 mod sharing;
 mod write_queue;
 mod writer;
 
 pub(super) use heads::{HeadForeign, Heads, LostHead};
-pub use link::JournalLink;
-pub(super) use link::slot_after_copied_file;
 pub(super) use marker::DurableMarker;
 pub(super) use reclaim::{evict_below, is_cache_short};
+pub use round::Share;
+pub(super) use sharing::slot_after_copied_file;
 
 use std::collections::VecDeque;
 
@@ -30,9 +30,9 @@ use super::replicas::{Replicas, ReplicasState};
 use super::{SegmentWriteId, Shape, Shortage};
 use crate::id::{Index, Nanos};
 use crate::log::arena::{Arenas, Region};
-use link::Links;
 use reclaim::Reclaim;
 use relocate::Relocation;
+use sharing::Sharing;
 use write_queue::WriteQueue;
 use writer::Writer;
 
@@ -66,7 +66,7 @@ pub(super) struct StorageState {
     queue: WriteQueue,
     relocation: Relocation,
     reclaim: Reclaim,
-    links: Links,
+    sharing: Sharing,
     /// Buffers for segment writes.
     segment_memory: Arenas,
     last_write_id: u64,
@@ -83,12 +83,18 @@ impl StorageState {
             queue: WriteQueue::default(),
             relocation: Relocation::default(),
             reclaim: Reclaim::default(),
-            links: Links::default(),
+            sharing: Sharing::default(),
             segment_memory: Arenas::new(shape.segment_memory_size(), shape.segment_memory_count()),
             last_write_id: 0,
             shortage: None,
             events: VecDeque::new(),
         }
+    }
+
+    /// Shares the journal files from `first_file` on, if `share` percent of one can be in spans.
+    pub(super) fn set_sharing(&mut self, share: Option<u64>, first_file: u64) {
+        self.sharing.share = share;
+        self.sharing.file = self.sharing.file.max(first_file);
     }
 
     pub(super) fn add_group(&mut self, slot: Slot) {
@@ -101,6 +107,9 @@ impl StorageState {
         self.relocation.release(writer.relocated_size);
         self.relocation.remove_group(slot, next);
         self.queue.remove_group(slot);
+        if let Some(round) = &mut self.sharing.round {
+            round.remove_group(slot);
+        }
         self.reclaim.slot.take_if(|at| *at == slot);
     }
 
@@ -138,7 +147,7 @@ impl StorageState {
         earliest([
             self.queue.deadline(),
             self.marker.deadline(),
-            self.links.deadline(),
+            self.sharing.review_at,
         ])
     }
 

@@ -39,6 +39,9 @@ impl Storage<'_> {
             self.replicas.journal.durable(),
         );
         let mut lowest = self.replicas.deletion_floor().unwrap_or(durable);
+        if let Some(round) = &self.storage.sharing.round {
+            lowest = lowest.min(ring.start_of(round.file));
+        }
         let mut next = self.storage.reclaim.slot;
         for _ in 0..self.replicas.groups.len() {
             let first = || self.replicas.groups.after(None);
@@ -47,8 +50,6 @@ impl Storage<'_> {
             let group = self.replicas.groups.without_waking(slot);
             let covered = self.replicas.journal.checkpoint_durable(group.id());
             let needed = group.oldest_required(covered, durable);
-            let linking = self.storage.writers[slot].linking();
-            let needed = linking.map_or(needed, |file| needed.min(ring.start_of(file)));
             if ring.file_of(needed) <= self.storage.reclaim.file {
                 self.storage.reclaim.slot = Some(slot);
                 return needed

@@ -5,7 +5,6 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::link::Route;
 use super::reclaim::{evict_below, is_cache_short};
 use super::writer::{Batch, Content, PendingWrite, Plan, Stage};
 use super::{RepairStatus, Storage};
@@ -49,7 +48,10 @@ impl Storage<'_> {
         }
         match &self.storage.writers[slot].stage {
             Stage::Idle => self.maybe_queue(slot, repairs),
-            Stage::Queued | Stage::Batching(_) | Stage::Checkpointing { .. } => {}
+            Stage::Queued
+            | Stage::Batching(_)
+            | Stage::Sharing(_)
+            | Stage::Checkpointing { .. } => {}
             Stage::Sealing { footer: write, .. } | Stage::Writing { write, .. } => {
                 if write.retry_at.is_some_and(|at| at <= self.cx.now) {
                     self.write_segment(slot);
@@ -74,6 +76,7 @@ impl Storage<'_> {
             &mut self.storage.relocation,
         );
         relocation.release(std::mem::take(&mut writer.relocated_size));
+        writer.waits_below = 0;
         let waiting = group.unsegmented_size();
         let last = group.segments().last();
         if last.is_some_and(|last| repairs.is_frozen(slot, last.header.segment)) {
@@ -89,17 +92,20 @@ impl Storage<'_> {
         // The last result is a lower bound, and cheaper to read.
         let must_evict = group.journal_floor() < below
             && group.oldest_required(group.segmented(), durable) < below;
-        let may_relocate = must_evict && !is_enough && repairs.unrecoverable(slot).next().is_none();
-        if may_relocate && !prefers_pack && relocation.try_reserve(shape, waiting) {
-            writer.relocated_size = waiting;
-        } else if (is_enough || must_evict) && !self.waits_for_link(slot, repairs) {
+        if !is_enough && !must_evict || self.waits_for_sharing(slot, repairs) {
+            return;
+        }
+        let may_relocate = !is_enough && repairs.unrecoverable(slot).next().is_none();
+        let relocation = &mut self.storage.relocation;
+        if may_relocate && !prefers_pack && relocation.try_reserve(&self.cx.shape, waiting) {
+            self.storage.writers[slot].relocated_size = waiting;
+        } else {
             self.storage.writers[slot].stage = Stage::Queued;
-            let is_copy = self.route_of(slot, repairs) == Route::Copy;
+            let end = self.batch_end(slot, repairs);
             let group = &mut self.replicas.groups[slot];
             let oldest = group.oldest_required(group.segmented(), durable);
-            self.storage
-                .queue
-                .queue(slot, oldest, if is_copy { waiting } else { 0 });
+            let size = group.tail().size_between(group.segmented(), end);
+            self.storage.queue.queue(slot, oldest, size);
         }
     }
 
@@ -123,19 +129,10 @@ impl Storage<'_> {
             return false;
         }
         let last = group.segments().last();
-        if last.is_some_and(|last| repairs.is_frozen(slot, last.header.segment)) {
+        let is_frozen = last.is_some_and(|last| repairs.is_frozen(slot, last.header.segment));
+        let through = group.segmented();
+        if is_frozen || self.waits_for_sharing(slot, repairs) {
             self.storage.writers[slot].stage = Stage::Idle;
-            return false;
-        }
-        let (through, has_segment) = (group.segmented(), last.is_some());
-        if let Route::Link(file) = self.route_of(slot, repairs)
-            && self.map_file(slot, file).is_some()
-        {
-            self.storage.writers[slot].stage = Stage::Idle;
-            match has_segment {
-                true => self.seal_segment(slot, Content::Link(file)),
-                false => self.plan_link(slot, file),
-            }
             return false;
         }
         self.storage.writers[slot].stage = Stage::Batching(Batch {
@@ -168,7 +165,7 @@ impl Storage<'_> {
 
     /// Adds blocks until the batch ends, or waits for a disk read.
     fn extend_batch(&mut self, slot: Slot, repairs: &impl RepairStatus) {
-        let last = self.batch_end(slot);
+        let last = self.batch_end(slot, repairs);
         loop {
             let Stage::Batching(batch) = &self.storage.writers[slot].stage else {
                 panic!("no batch is open")
@@ -201,7 +198,7 @@ impl Storage<'_> {
         result: ReadResult,
         repairs: &impl RepairStatus,
     ) {
-        if self.add_to_batch(slot, result, self.batch_end(slot), repairs) {
+        if self.add_to_batch(slot, result, self.batch_end(slot, repairs), repairs) {
             self.extend_batch(slot, repairs);
         }
     }
@@ -257,23 +254,27 @@ impl Storage<'_> {
 
     /// Appends the batch to the active segment, or seals that and starts a new one.
     fn place_batch(&mut self, slot: Slot) {
-        let (group, shape) = (&self.replicas.groups[slot], &self.cx.shape);
         let stage = std::mem::replace(&mut self.storage.writers[slot].stage, Stage::Idle);
         let Stage::Batching(batch) = stage else {
             panic!("no batch is open")
         };
-        let last = group.segments().last();
-        let size_max = shape.segment_size(group.log(), group.segments().size());
-        let is_full = |file: &SegmentFile| file.size + batch.size as u64 > size_max;
-        if last.is_some_and(|last| is_full(last) || self.storage.writers[slot].is_roll_due) {
+        let last = self.replicas.groups[slot].segments().last().copied();
+        if last.is_some() && !self.fits_active_segment(slot, batch.size as u64) {
             self.seal_segment(slot, Content::Batch(batch));
         } else {
-            let grows = last.copied();
-            self.plan_segment(slot, batch, grows);
+            self.plan_segment(slot, batch, last);
         }
     }
 
-    fn seal_segment(&mut self, slot: Slot, next: Content) {
+    pub(super) fn fits_active_segment(&self, slot: Slot, size: u64) -> bool {
+        let (group, shape) = (&self.replicas.groups[slot], &self.cx.shape);
+        let size_max = shape.segment_size(group.log(), group.segments().size());
+        let last = group.segments().last();
+        last.is_some_and(|last| last.size + size <= size_max)
+            && !self.storage.writers[slot].is_roll_due
+    }
+
+    pub(super) fn seal_segment(&mut self, slot: Slot, next: Content) {
         if !self.storage.segment_memory.make_room(SEGMENT_FOOTER_SIZE) {
             // Earlier writes hold the buffers. The batch is collected again later.
             return;
@@ -307,13 +308,7 @@ impl Storage<'_> {
             // Earlier writes hold the buffers. The batch is collected again later.
             return;
         }
-        let (mut file, mut growing, head) = match grows {
-            Some(file) => {
-                let growing = self.replicas.groups[slot].segments().growing().clone();
-                (file, growing, Vec::new())
-            }
-            None => self.begin_segment(slot),
-        };
+        let (mut file, mut growing, head) = self.next_part(slot, grows);
         let (at, through) = (file.size, batch.through);
         let first_at = at + head.len() as u64;
         let corrupt_at = self.index_blocks(slot, &mut growing, first_at, through, batch.lost);
@@ -335,13 +330,22 @@ impl Storage<'_> {
             growing,
             through,
             corrupt_at,
-            link: None,
+            span: None,
         };
         self.start_write(slot, at, buffer, plan);
     }
 
-    /// The group's next segment while it is empty, with its index and both copies of its head.
-    pub(super) fn begin_segment(&mut self, slot: Slot) -> (SegmentFile, FooterBuilder, Vec<u8>) {
+    /// The segment that the next blocks go to, and its index. Without `grows` it is a new one, and both copies of
+    /// its head come too.
+    pub(super) fn next_part(
+        &mut self,
+        slot: Slot,
+        grows: Option<SegmentFile>,
+    ) -> (SegmentFile, FooterBuilder, Vec<u8>) {
+        if let Some(file) = grows {
+            let growing = self.replicas.groups[slot].segments().growing();
+            return (file, growing.clone(), Vec::new());
+        }
         let (header, state) = self.segment_head(slot);
         let file = SegmentFile {
             header,
@@ -442,48 +446,53 @@ impl Storage<'_> {
     }
 
     pub(crate) fn on_segment_stored(&mut self, write: SegmentWriteId) {
+        if self.end_round(write, true) {
+            return;
+        }
         self.storage.shortage = None;
         let slot = self.storage.queue.take_write(write);
         self.replicas.groups.wake(slot);
-        let is_link = self.storage.writers[slot].linking().is_some();
         let stage = &mut self.storage.writers[slot].stage;
         match std::mem::replace(stage, Stage::Idle) {
             Stage::Sealing { footer, next } => {
                 drop(footer); // The next write may need its buffer.
                 match next {
                     Some(Content::Batch(batch)) => self.plan_segment(slot, batch, None),
-                    Some(Content::Link(file)) => self.plan_link(slot, file),
+                    Some(Content::Span(file)) => self.plan_span(slot, file, false),
                     None => {}
                 }
             }
             Stage::Writing { plan, write } => {
-                *stage = Stage::Stored(plan);
-                let size = match is_link {
-                    true => self.cx.shape.segment_write_size,
-                    false => write.buffer.len(),
+                *stage = match plan.span {
+                    Some(_) => Stage::Sharing(plan),
+                    None => Stage::Stored(plan),
                 };
-                (self.storage.queue)
-                    .on_written(size as u64 + self.cx.shape.segment_write_size_min());
+                let work = write.buffer.len() as u64 + self.cx.shape.segment_write_size_min();
+                self.storage.queue.on_written(work);
             }
             _ => unreachable!("the stage has a write"),
         }
     }
 
-    /// The journal still has the blocks, so the write is retried, and a link is replaced by a copy.
+    /// The journal still has the blocks, so the write is retried, and a span is replaced by a copy.
     pub(crate) fn on_segment_refused(&mut self, write: SegmentWriteId, shortage: Shortage) {
+        if self.end_round(write, false) {
+            return;
+        }
         let slot = self.storage.queue.find(write);
         let slot = slot.expect("the write is in flight");
         self.replicas.groups.wake(slot);
-        if let Some(file) = self.storage.writers[slot].linking() {
-            self.storage.queue.take_write(write);
-            self.storage.writers[slot].stage = Stage::Idle;
-            return self.copy_instead(file);
-        }
         self.storage.shortage = Some(shortage);
         let stage = &mut self.storage.writers[slot].stage;
-        if let Stage::Sealing { next, .. } = stage {
+        match stage {
             // A batch holds the journal's buffers, which votes and deletions need on a full disk.
-            *next = None;
+            Stage::Sealing { next, .. } => *next = None,
+            Stage::Writing { plan, .. } if plan.span.is_some() => {
+                *stage = Stage::Idle;
+                self.storage.queue.take_write(write);
+                return;
+            }
+            _ => {}
         }
         let write = stage.write_mut();
         write.expect("the stage has a write").retry_at = Some(self.cx.now.after(FULL_PAUSE));

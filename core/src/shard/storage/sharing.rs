@@ -1,113 +1,216 @@
-//! Decides whether several hot logs link one journal file.
+//! Decides which journal files become [shared files](crate::shared), so that their blocks are written once.
 //!
-//! A log is a sharer of a file if its blocks are large and make up a sixteenth of it. The sharers link
-//! the file if they together have the share that one log would need alone. That sum takes a scan of all
-//! logs, so it is checked once per quarter of a file, and only when a sharer asks.
+//! While the open file consists mostly of large blocks, their logs wait and copy nothing. Once the file is complete
+//! and committed, a [round](super::round) gives each of those logs a span of it. If the file falls short, or the
+//! journal is idle or short of space, the blocks are copied after all. The decision takes a scan of all logs, so it
+//! is reviewed only a few times per file.
 
-use super::Storage;
-use crate::id::{Index, Lsn};
-use crate::limits::SECTOR_SIZE;
-use crate::log::ring::Ring;
+use super::round::Round;
+use super::writer::Stage;
+use super::{RepairStatus, Storage};
+use crate::id::{Index, Lsn, Nanos};
+use crate::log::ring::Strain;
 use crate::shard::common::Slot;
-use crate::shard::replicas::Group;
-use crate::topology::Level;
+use crate::shard::replicas::ReplicasState;
 
-/// Each link costs several syncs, and makes a segment no larger than the log's part of the file.
-const SHARER_COUNT_MAX: u64 = 16;
+/// The least average append, as a part of a file: 2 KiB. Other logs' blocks lie between a log's blocks, so each one
+/// costs a read of its own. The appends of one file are also applied to the producer tables in one turn, which must
+/// stay short. Logs with smaller appends are limited by the CPU, not by the disk.
+const APPEND_PART: u64 = 32_768;
+/// The least span: 32 KiB. That bounds the spans of a table and of a map.
+pub(super) const SPAN_PART: u64 = 2_048;
 
-/// A sharer's average block is at least this part of a file: 64 KiB. Other logs' blocks lie between
-/// them, so each one costs a read of its own.
-const BLOCK_PART: u64 = 1_024;
+/// Reviews of an open file.
+const REVIEW_COUNT: u64 = 8;
+/// The time between reviews of a complete file.
+const REVIEW_INTERVAL: Nanos = Nanos::from_millis(4);
 
-/// Checks of the sharers' sum per file.
-const REVIEW_COUNT: u64 = 4;
+/// A journal that is not written for this long leaves the disk time for a copy.
+const IDLE_AFTER: Nanos = Nanos::from_millis(2_000);
 
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
-    /// Files before this one are not shared, because their sharers had too little.
-    first_file: u64,
-    /// The sum has been checked up to here.
-    reviewed: Lsn,
+    /// The percentage of a file that must be in spans; `None` disables sharing.
+    pub(super) share: Option<u64>,
+    /// The next file to decide on. Blocks in earlier files are copied.
+    pub(super) file: u64,
+    has_waiting_logs: bool,
+    /// The next review is at this time, or when the journal reaches this LSN.
+    pub(super) review_at: Option<Nanos>,
+    review_lsn: Lsn,
+    /// The journal's end at the last review, and when a review first saw it there.
+    progress: (Lsn, Nanos),
+    pub(super) round: Option<Round>,
+}
+
+/// What the logs with large blocks have in a file.
+#[derive(Debug, Default)]
+struct Contents {
+    size: u64,
+    has_uncommitted: bool,
+    /// One of the logs is still writing earlier blocks.
+    has_busy_log: bool,
+}
+
+/// The slot that the journal enters next, if too much of the open file is no longer waiting for it to be
+/// shared.
+pub(crate) fn slot_after_copied_file(replicas: &ReplicasState) -> Option<u32> {
+    let (ring, durable) = (replicas.journal.ring(), replicas.journal.durable());
+    let waiting = replicas.sizes.unsegmented + replicas.sizes.uncommitted;
+    let is_copied = ring.locate(durable).1 > waiting + ring.file_size / 3;
+    is_copied.then(|| ring.slot_of(ring.file_of(durable) + 1))
 }
 
 impl Storage<'_> {
-    /// The file of a log's first waiting block, if the log keeps a sharer's pace since that block.
-    fn shareable_file(&self, group: &Group) -> Option<u64> {
-        let (ring, share) = (self.cx.shape.ring, self.storage.links.share?);
+    /// If a log's waiting blocks suit a shared file: the size below which they may go on waiting.
+    pub(super) fn wait_limit(&self, slot: Slot, repairs: &impl RepairStatus) -> Option<u64> {
+        let (group, shape) = (&self.replicas.groups[slot], &self.cx.shape);
+        let writer = &self.storage.writers[slot];
+        self.storage.sharing.share?;
         let (segmented, durable) = (group.segmented(), group.raft().durable());
-        let first = group.tail().entry(segmented.next())?.place.lsn;
-        let file = ring.file_of(first);
-        let end = self.replicas.journal.durable().min(ring.start_of(file + 1));
         let size = group.tail().size_between(segmented, durable);
-        let block_count = durable.0.saturating_sub(segmented.0);
-        // Earlier releases do not free a deleted segment's part of a shared file.
-        let is_sharer = self.cx.topology.level >= Level::V2
-            && self.cx.shape.small_segment_size(group.log()).is_none()
-            && size >= block_count * (ring.file_size / BLOCK_PART)
-            && size >= sharer_size_min(share, end.0.saturating_sub(first.0));
-        is_sharer.then_some(file)
+        // A block without appends counts as one.
+        let append_count = group.producers().pending_count() as u64;
+        let append_count = append_count.max(durable.0.saturating_sub(segmented.0));
+        let small_segment_size = shape.small_segment_size(group.log());
+        let limit = small_segment_size.unwrap_or(u64::MAX);
+        let limit = limit.min(shape.backlog_size_max());
+        let suits = self.cx.topology.has_shared_files()
+            && group.unsegmented_size() < limit
+            && size * APPEND_PART >= append_count * shape.ring.file_size
+            && !writer.is_roll_due
+            && writer.lost_until.is_none()
+            && !group.is_retired()
+            && !repairs.is_repairing_journal(slot);
+        suits.then_some(limit)
     }
 
-    /// Whether a log may link the file of its first waiting block together with other logs.
-    pub(super) fn is_sharing(&self, slot: Slot) -> bool {
-        let file = self.shareable_file(&self.replicas.groups[slot]);
-        file.is_some_and(|file| file >= self.storage.links.sharing.first_file)
-    }
-
-    /// Gives up sharing this log's file if its sharers have too little of it.
-    pub(super) fn review_sharing(&mut self, slot: Slot) {
-        let file = self.shareable_file(&self.replicas.groups[slot]);
-        let (Some(file), Some(share)) = (file, self.storage.links.share) else {
-            return;
+    /// Returns whether a log's blocks wait for the decision on their file.
+    pub(super) fn waits_for_sharing(&mut self, slot: Slot, repairs: &impl RepairStatus) -> bool {
+        let (group, ring) = (&self.replicas.groups[slot], self.cx.shape.ring);
+        let first = group.tail().entry(group.segmented().next());
+        let is_undecided =
+            first.is_some_and(|it| ring.file_of(it.place.lsn) >= self.storage.sharing.file);
+        let Some(limit) = self.wait_limit(slot, repairs).filter(|_| is_undecided) else {
+            return false;
         };
-        let (ring, sharing) = (self.cx.shape.ring, &self.storage.links.sharing);
-        let start = ring.start_of(file);
-        let end = self.replicas.journal.durable().min(ring.start_of(file + 1));
-        let step = Lsn(end.0 - end.0 % (ring.file_size / REVIEW_COUNT));
-        if file < sharing.first_file || step <= sharing.reviewed.max(start) {
-            return;
+        self.storage.writers[slot].waits_below = limit;
+        let sharing = &mut self.storage.sharing;
+        if !std::mem::replace(&mut sharing.has_waiting_logs, true) {
+            sharing.review_at = Some(self.cx.now);
         }
-        let span = end.0 - start.0;
-        let size_in_file = |group: &Group| {
-            // A log that is still linking the previous file counts too.
-            self.shareable_file(group)?;
-            let waiting = group.segmented().0 + 1..=group.raft().durable().0;
-            let entries = waiting.filter_map(|index| group.tail().entry(Index(index)));
-            let inside = entries.filter(|entry| ring.file_of(entry.place.lsn) == file);
-            let size: u64 = inside.map(|entry| u64::from(entry.size)).sum();
-            (size >= sharer_size_min(share, span)).then_some(size)
-        };
-        let size: u64 = self.replicas.groups.iter().filter_map(size_in_file).sum();
-        let sharing = &mut self.storage.links.sharing;
-        sharing.reviewed = step;
-        if 100 * size < share * span {
-            sharing.first_file = file + 1;
-        }
+        true
     }
 
-    /// The last block that a log may copy in one batch. A sharer stops at the end of a file, so that its
-    /// whole part of the next one can be linked.
-    pub(super) fn batch_end(&self, slot: Slot) -> Index {
+    /// The last block that a log may copy in one batch. It stops before an undecided file, so that its whole part
+    /// of that file can be a span.
+    pub(super) fn batch_end(&self, slot: Slot, repairs: &impl RepairStatus) -> Index {
         let (group, ring) = (&self.replicas.groups[slot], self.cx.shape.ring);
         let committed = group.raft().commit().min(group.raft().durable());
-        let Some(file) = self.shareable_file(group) else {
+        let undecided = ring.start_of(self.storage.sharing.file);
+        if undecided >= self.replicas.journal.durable() || self.wait_limit(slot, repairs).is_none()
+        {
             return committed;
-        };
-        let is_later = |index: &u64| {
+        }
+        let is_undecided = |index: &u64| {
             let entry = group.tail().entry(Index(*index));
-            entry.is_some_and(|entry| ring.file_of(entry.place.lsn) > file)
+            entry.is_some_and(|entry| entry.place.lsn >= undecided)
         };
-        let later = (group.segmented().0 + 1..=committed.0).find(is_later);
+        let later = (group.segmented().0 + 2..=committed.0).find(is_undecided);
         later.map_or(committed, |index| Index(index - 1))
     }
-}
 
-/// The bytes that a sharer must have of `span` journal bytes.
-fn sharer_size_min(share: u64, span: u64) -> u64 {
-    share * span / (100 * SHARER_COUNT_MAX)
-}
+    /// Call it once per full turn, after the logs have had their turn.
+    pub(crate) fn advance_sharing(&mut self, repairs: &impl RepairStatus) {
+        let (sharing, journal) = (&mut self.storage.sharing, &self.replicas.journal);
+        let is_due = sharing.review_at.take_if(|at| *at <= self.cx.now).is_some()
+            || journal.durable() >= sharing.review_lsn
+            || !self.has_journal_room();
+        let sharing = &self.storage.sharing;
+        if is_due && sharing.has_waiting_logs && sharing.round.is_none() {
+            self.review(repairs);
+        }
+        self.advance_round(repairs);
+    }
 
-/// The bytes that a sharer must have of a complete file. The hole must also hold both copies of its map.
-pub(super) fn shared_size_min(share: u64, ring: &Ring) -> u64 {
-    sharer_size_min(share, ring.file_size).max(2 * SECTOR_SIZE as u64)
+    fn has_journal_room(&self) -> bool {
+        let journal = &self.replicas.journal;
+        journal.strain() == Strain::None && journal.pressure().size_free > 0
+    }
+
+    /// Starts a round, gives the file up, or plans the next review.
+    fn review(&mut self, repairs: &impl RepairStatus) {
+        let (now, ring) = (self.cx.now, self.cx.shape.ring);
+        let (durable, sharing) = (self.replicas.journal.durable(), &mut self.storage.sharing);
+        if sharing.progress.0 != durable {
+            sharing.progress = (durable, now);
+        }
+        let idle_at = sharing.progress.1.after(IDLE_AFTER);
+        // Older files have left the journal.
+        let oldest = (ring.file_of(durable) + 1).saturating_sub(ring.file_count.into());
+        sharing.file = sharing.file.max(oldest);
+        let file = sharing.file;
+        let (start, end) = (ring.start_of(file), ring.start_of(file + 1));
+        let span = durable.min(end).0.saturating_sub(start.0);
+        let contents = self.contents(file, span, repairs);
+        // A file starts with the state of all logs, and its end stays unused.
+        let expected = (span + span / 16).saturating_sub(ring.file_size / 64);
+        let share = self.storage.sharing.share;
+        let is_enough =
+            share.is_some_and(|it| 100 * contents.size >= it * expected.min(ring.file_size));
+        let may_wait = now < idle_at && self.has_journal_room();
+        // A follower learns of a commit with the next append to that log, which can be a client's window later.
+        let awaits_commit =
+            contents.has_uncommitted && may_wait && durable.0 < end.0 + ring.file_size / 8 * 3;
+        let (at, lsn) = match durable > end {
+            _ if !is_enough || self.storage.shortage.is_some() => return self.end_wait(file),
+            true if awaits_commit || contents.has_busy_log => {
+                (now.after(REVIEW_INTERVAL), u64::MAX)
+            }
+            true => return self.begin_round(file, repairs),
+            false if may_wait => {
+                let step = ring.file_size / REVIEW_COUNT;
+                (idle_at, (durable.0 + step).min(end.0 + 1))
+            }
+            false => return self.end_wait(file),
+        };
+        let sharing = &mut self.storage.sharing;
+        (sharing.review_at, sharing.review_lsn) = (Some(at), Lsn(lsn));
+    }
+
+    /// `span` bytes of the file are written.
+    fn contents(&self, file: u64, span: u64, repairs: &impl RepairStatus) -> Contents {
+        let mut contents = Contents::default();
+        for (slot, writer) in self.storage.writers.iter() {
+            if self.wait_limit(slot, repairs).is_none() {
+                continue;
+            }
+            let (group, ring) = (&self.replicas.groups[slot], self.cx.shape.ring);
+            let (mut size, mut last) = (0, Index(0));
+            for index in (group.segmented().0 + 1..=group.raft().durable().0).map(Index) {
+                let entry = group.tail().entry(index);
+                if let Some(entry) = entry.filter(|it| ring.file_of(it.place.lsn) == file) {
+                    (size, last) = (size + u64::from(entry.size), index);
+                }
+            }
+            if size > 0 && size >= span / SPAN_PART {
+                contents.size += size;
+                contents.has_uncommitted |= last > group.raft().commit();
+                contents.has_busy_log |= !matches!(writer.stage, Stage::Idle);
+            }
+        }
+        contents
+    }
+
+    /// The file is decided. Logs that still have blocks in it copy them, and the others wait again.
+    pub(super) fn end_wait(&mut self, file: u64) {
+        let sharing = &mut self.storage.sharing;
+        (sharing.file, sharing.has_waiting_logs) = (file + 1, false);
+        sharing.review_at = Some(self.cx.now);
+        for slot in self.replicas.groups.slots() {
+            if std::mem::take(&mut self.storage.writers[slot].waits_below) > 0 {
+                self.replicas.groups.wake(slot);
+            }
+        }
+    }
 }

@@ -13,7 +13,7 @@ use crate::shard::SegmentWriteId;
 use crate::shard::common::{Pace, Slot, rate_of, scale};
 
 /// Writes that one turn begins. Opening a file for each must not hold up the loop.
-const TURN_WRITE_COUNT_MAX: usize = 16;
+pub(super) const TURN_WRITE_COUNT_MAX: usize = 16;
 
 /// The speed of segment writes is an average over about this much of their time.
 const SPEED_WINDOW: Nanos = Nanos::from_millis(500);
@@ -72,6 +72,11 @@ impl WriteQueue {
         self.due
     }
 
+    /// Whether another write may begin.
+    pub(super) fn has_room(&self) -> bool {
+        self.writes.len() < SEGMENT_WRITE_COUNT_MAX
+    }
+
     /// A batch is read, or has failed.
     pub(super) fn end(&mut self) {
         self.reading_count -= 1;
@@ -118,7 +123,7 @@ impl Storage<'_> {
             self.storage.shortage = None;
         }
         while self.storage.queue.reading_count < GATHER_COUNT_MAX
-            && self.storage.queue.writes.len() < SEGMENT_WRITE_COUNT_MAX
+            && self.storage.queue.has_room()
             && let Some((&(oldest, slot), &size)) = self.storage.queue.queued.first_key_value()
             && self.has_batch_memory(slot)
         {
@@ -167,10 +172,8 @@ impl Storage<'_> {
             (queue.begun).extract_if(.., |slot, _| matches!(writers[*slot].stage, Stage::Idle));
         queue.size -= ended.map(|(_, (_, size))| size).sum::<u64>();
         let (queue, shape) = (&self.storage.queue, &self.cx.shape);
-        let queued = queue.queued.iter().map(|(key, size)| (key.0, *size));
-        let copies = |it: &(Lsn, u64)| it.1 > 0;
-        let begun = queue.begun.values().copied().filter(copies);
-        let room = self.room(queued.filter(copies).take(1).chain(begun).min()?.0);
+        let queued = queue.queued.keys().take(1).map(|key| key.0);
+        let room = self.room(queued.chain(queue.begun.values().map(|it| it.0)).min()?);
         let count = (queue.queued.len() + queue.begun.len()) as u64;
         let work = queue.size + count * shape.segment_write_size_min();
         let speed = rate_of(

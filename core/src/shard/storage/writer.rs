@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::id::{Index, Lsn, Nanos, Offset};
 use crate::log::Base;
 use crate::log::footer::FooterBuilder;
+use crate::log::segment::span::Span;
 use crate::shard::replicas::{Group, SegmentFile};
 use crate::shard::{SegmentWriteId, Shape};
 
@@ -26,6 +27,8 @@ pub(super) enum Stage {
         write: PendingWrite,
         plan: Plan,
     },
+    /// The span waits for the other logs' spans, and then for their table.
+    Sharing(Plan),
     /// Durable. The checkpoint waits for journal space.
     Stored(Plan),
     /// The checkpoint is in the flush at this LSN.
@@ -40,7 +43,7 @@ pub(super) enum Stage {
 pub(super) enum Content {
     Batch(Batch),
     /// The log's blocks in this journal file.
-    Link(u64),
+    Span(u64),
 }
 
 #[derive(Debug, Default)]
@@ -71,8 +74,8 @@ pub(super) struct Plan {
     pub(super) through: Index,
     /// The byte position of the first filler.
     pub(super) corrupt_at: Option<u64>,
-    /// The journal file that holds the blocks, if they are not copied.
-    pub(super) link: Option<u64>,
+    /// Where the blocks stay, if they are not copied. The write then has only the segment's head.
+    pub(super) span: Option<Span>,
 }
 
 #[derive(Debug, Default)]
@@ -85,6 +88,8 @@ pub(crate) struct Writer {
     pub(super) lost_until: Option<Nanos>,
     /// Retention by age wants the waiting blocks in a new segment, however few they are.
     pub(super) is_roll_due: bool,
+    /// While fewer bytes than this wait, they wait for the decision to share their journal file.
+    pub(super) waits_below: u64,
 }
 
 impl Writer {
@@ -92,18 +97,10 @@ impl Writer {
         self.stage.write()?.retry_at
     }
 
-    /// The journal file that is being linked. It must not be reused, even if its blocks are relocated.
-    pub(super) fn linking(&self) -> Option<u64> {
-        match &self.stage {
-            Stage::Writing { plan, .. } => plan.link,
-            _ => None,
-        }
-    }
-
     /// Whether no read or write is in flight.
     pub(crate) fn may_be_dropped(&self) -> bool {
         match &self.stage {
-            Stage::Batching(_) => false,
+            Stage::Batching(_) | Stage::Sharing(_) => false,
             stage => stage.write().is_none_or(|write| write.retry_at.is_some()),
         }
     }
@@ -111,7 +108,7 @@ impl Writer {
     /// The oldest LSN of committed blocks that a new segment write could evict.
     pub(crate) fn evictable_from(&self, group: &Group) -> Option<Lsn> {
         let is_open = matches!(self.stage, Stage::Idle) && self.relocated_size == 0;
-        (is_open && group.unsegmented_size() > 0).then(|| group.journal_floor())
+        (is_open && group.unsegmented_size() > self.waits_below).then(|| group.journal_floor())
     }
 
     /// Whether a segment has a write that no durable checkpoint covers. It must not be rebuilt
@@ -132,14 +129,17 @@ impl Writer {
         if group.has_trimmed_segment() || self.discardable(group).is_some() {
             return false;
         }
-        let is_small =
-            group.unsegmented_size() < shape.segment_write_size as u64 && !self.is_roll_due;
+        let size_max = match self.waits_below {
+            0 => shape.segment_write_size as u64,
+            size => size,
+        };
+        let is_small = group.unsegmented_size() < size_max && !self.is_roll_due;
         let must_evict = evict_below > Lsn(0)
             && self
                 .evictable_from(group)
                 .is_some_and(|lsn| lsn < evict_below);
         match &self.stage {
-            Stage::Queued => true,
+            Stage::Queued | Stage::Sharing(_) => true,
             Stage::Writing { write, .. } => write.retry_at.is_none(),
             Stage::Idle => self.lost_until.is_none() && is_small && !must_evict,
             _ => false,
@@ -170,6 +170,22 @@ impl Writer {
 }
 
 impl Stage {
+    /// Whether a footer or a head is being written for a span.
+    pub(super) fn is_preparing_span(&self) -> bool {
+        match self {
+            Self::Sealing { next, .. } => matches!(next, Some(Content::Span(_))),
+            Self::Writing { plan, .. } => plan.span.is_some(),
+            _ => false,
+        }
+    }
+
+    pub(super) fn ready_span(&self) -> Option<&Span> {
+        match self {
+            Self::Sharing(plan) => plan.span.as_ref(),
+            _ => None,
+        }
+    }
+
     pub(super) fn write(&self) -> Option<&PendingWrite> {
         match self {
             Self::Sealing { footer: write, .. } | Self::Writing { write, .. } => Some(write),

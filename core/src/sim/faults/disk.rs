@@ -235,8 +235,8 @@ impl World<'_> {
         }
     }
 
-    /// Corrupts a random segment or pack: anywhere while its process runs, or in its first sector before a
-    /// restart, when a pack may also be missing. The node must detect this and rebuild the segments.
+    /// Corrupts a random file with parts of segments: anywhere while its process runs, or in its first sector before
+    /// a restart, when any but a segment may also be missing. The node must detect this and rebuild the segments.
     pub(crate) fn damage_segment(&mut self) {
         if !self.burst_swarm.segment_damage || !self.can_damage() {
             return;
@@ -246,6 +246,7 @@ impl World<'_> {
         let node = self.rng.pick(&intact);
         let machine = &mut self.nodes[node];
         let mut files = machine.disk.packs();
+        files.extend(machine.disk.shared_targets());
         if files.is_empty() || self.rng.one_in(3) {
             files = machine.disk.segments();
         }
@@ -261,11 +262,12 @@ impl World<'_> {
         }
         let disk = &mut self.nodes[node].disk;
         let mut how = disk.damage(target, 0, size, &mut self.rng);
-        if let Target::Pack(number) = target
-            && is_stopped
-            && self.rng.one_in(2)
-        {
-            disk.delete_pack(number);
+        if !matches!(target, Target::File(_)) && is_stopped && self.rng.one_in(2) {
+            match target {
+                Target::Pack(number) => disk.delete_pack(number),
+                Target::Shared(name) => disk.lose_shared(name),
+                Target::File(_) | Target::Rebuilt { .. } => unreachable!("it is not listed"),
+            }
             how = "a total loss";
         }
         let text = format_args!("{how} in {target:?}");
@@ -289,6 +291,11 @@ impl World<'_> {
         let shard = machine.process.iter().map(|process| &process.shard);
         let has_corrupt_segment = machine.disk.has_corrupt_segment()
             || shard.flat_map(Shard::wounded_segments).next().is_some();
+        // Peers would repair it, so no other checker would notice.
+        assert!(
+            !has_corrupt_segment || machine.is_damaged || machine.healed_at.is_some(),
+            "a segment is corrupt on an intact disk"
+        );
         if !has_corrupt_segment && self.oracle.ledgers[node].take_rebuilt() {
             machine.is_damaged = false;
             machine.healed_at = Some(self.now);

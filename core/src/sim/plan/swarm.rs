@@ -447,7 +447,7 @@ impl Swarm {
         self.seed % 5 == 4
     }
 
-    /// The share of a journal file that a log must fill to be linked. Simulated flushes are mostly
+    /// The share of a journal file that logs must fill for it to be shared. Simulated flushes are mostly
     /// padding, so it is far below that of a real node.
     pub(crate) fn link_share(&self) -> Option<u64> {
         [None, Some(2), Some(10), Some(2)][(self.seed / 2 % 4) as usize]

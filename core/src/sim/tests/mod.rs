@@ -29,37 +29,18 @@ fn a_run_fails_with_no_events_or_too_many() {
 }
 
 #[test]
-fn runs_with_faults_link_journal_files() {
-    let links = |seed| {
+fn runs_with_faults_share_journal_files_and_empty_them() {
+    let shares = |seed| {
         let mut world = World::new(Swarm::new(seed), Trace::new(None));
         play(&mut world);
-        world
-            .nodes
-            .iter()
-            .any(|node| !node.disk.link_sizes.is_empty())
+        let has_both = |disk: &world::disk::Disk| {
+            disk.span_counts.iter().any(|count| *count > 1)
+                && disk.shared_files().usage().copied_size > 0
+        };
+        world.marks.crashes > 0 && world.nodes.iter().any(|node| has_both(&node.disk))
     };
-    assert_eq!(
-        (2..80)
-            .step_by(4)
-            .filter(|seed| links(*seed))
-            .take(2)
-            .count(),
-        2
-    );
-}
-
-#[test]
-fn runs_with_faults_link_files_that_no_log_could_link_alone() {
-    let shares = |seed| {
-        let swarm = Swarm::new(seed);
-        let share = swarm.link_share().expect("these seeds have links");
-        let alone = share * (swarm.shape.ring.file_size / 16 * 13) / 100;
-        let mut world = World::new(swarm, Trace::new(None));
-        play(&mut world);
-        let mut sizes = world.nodes.iter().flat_map(|node| &node.disk.link_sizes);
-        sizes.any(|size| *size < alone)
-    };
-    assert!((4..400).step_by(8).any(shares));
+    let seeds = (2..400).step_by(4).filter(|seed| shares(*seed));
+    assert_eq!(seeds.take(2).count(), 2);
 }
 
 #[test]

@@ -5,20 +5,19 @@
 //! it is synced.
 
 mod packs;
+pub(super) mod shared;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
 use crate::id::GroupId;
-use crate::log::block::blocks;
 use crate::log::recovery::DiskFault;
 use crate::log::ring::Ring;
-use crate::log::segment::link::LinkMap;
 use crate::pack::PackIndex;
-use crate::shard::{JournalLink, Source};
+use crate::shard::Source;
+use crate::shared::{Name, SharedFiles};
 use crate::sim::check::segments::WrittenSegments;
 use crate::sim::rng::Rng;
 
@@ -118,6 +117,8 @@ pub(crate) enum Target {
         number: u32,
     },
     Pack(u64),
+    /// A shared file, a table or a map.
+    Shared(Name),
 }
 
 /// One write that has not been reported complete.
@@ -128,7 +129,6 @@ struct Write {
     bytes: Vec<Bytes>,
     /// Writes nothing, but syncs the target and renames it over the segment.
     is_replacement: bool,
-    link: Option<JournalLink>,
 }
 
 impl Write {
@@ -164,13 +164,17 @@ pub(crate) struct Disk {
     removed: BTreeMap<(u32, u32), File>,
     writes: BTreeMap<u64, Write>,
     next_write: u64,
-    /// The bytes that each link took from a journal file.
-    pub(crate) link_sizes: Vec<u64>,
+    shared: BTreeMap<Name, File>,
+    /// The running process's view of `shared`.
+    shared_files: Option<Arc<SharedFiles>>,
+    pub(crate) limit: shared::Limit,
+    /// The number of spans in each file that was shared.
+    pub(crate) span_counts: Vec<usize>,
     packs: BTreeMap<u64, File>,
     /// The running process's view of `packs`.
     pub(crate) pack_index: PackIndex,
     pub(crate) deleted_pack_count: u64,
-    /// `None` in a run without packs.
+    /// `None` in a run without packs and shared files.
     pub(crate) written: Option<WrittenSegments>,
 }
 
@@ -193,7 +197,10 @@ impl Disk {
             removed: BTreeMap::new(),
             writes: BTreeMap::new(),
             next_write: 0,
-            link_sizes: Vec::new(),
+            shared: BTreeMap::new(),
+            shared_files: None,
+            limit: shared::Limit::default(),
+            span_counts: Vec::new(),
             packs: BTreeMap::new(),
             pack_index: PackIndex::default(),
             deleted_pack_count: 0,
@@ -220,6 +227,7 @@ impl Disk {
             Target::File(Source::Persist) => self.marker.get_or_insert_default(),
             Target::Rebuilt { group, number } => self.rebuilt.entry((group.0, number)).or_default(),
             Target::Pack(number) => self.packs.entry(number).or_default(),
+            Target::Shared(name) => self.shared.entry(name).or_default(),
         }
     }
 
@@ -239,50 +247,7 @@ impl Disk {
             position,
             bytes: bytes.into_iter().collect(),
             is_replacement: false,
-            link: None,
         })
-    }
-
-    /// Like `write`, for the head and map of a linked segment.
-    pub(crate) fn link(&mut self, target: Target, buffer: Bytes, link: JournalLink) -> u64 {
-        *self.file_mut(target) = File::default();
-        self.push(Write {
-            target,
-            position: 0,
-            bytes: vec![buffer],
-            is_replacement: false,
-            link: Some(link),
-        })
-    }
-
-    /// Turns a link into the bytes that a reader would see, taken from the journal as it is now.
-    fn resolve(&mut self, mut write: Write) -> Write {
-        let Some(link) = write.link.take() else {
-            return write;
-        };
-        let read = |file: &Bytes, at: u64, size: usize| {
-            file.slice(at as usize..file.len().min(at as usize + size))
-        };
-        let journal = self.journal[link.slot as usize].content.share();
-        let map = LinkMap::find(|at, size| read(&write.bytes[0], at, size));
-        let map = map.expect("the map is valid");
-        let mut bytes = write.bytes.concat();
-        bytes.resize(link.size as usize, 0);
-        let from_journal = |at, size| Ok::<_, Infallible>(read(&journal, at, size));
-        let Ok(()) = map.fill(0, &mut bytes, from_journal);
-        // Corruption that the process has not noticed becomes the segment's.
-        let linked = &bytes[map.position() as usize..][..map.size() as usize];
-        let valid = blocks(linked)
-            .map_while(Result::ok)
-            .map(|it| it.bytes().len());
-        if valid.sum::<usize>() < linked.len()
-            && let Target::File(Source::Segment { group, number }) = write.target
-        {
-            self.corrupt.insert((group.0, number));
-        }
-        self.link_sizes.push(map.size());
-        write.bytes = vec![bytes.into()];
-        write
     }
 
     /// Submits the replacement of a segment by its rebuilt file.
@@ -292,7 +257,6 @@ impl Disk {
             position: 0,
             bytes: Vec::new(),
             is_replacement: true,
-            link: None,
         })
     }
 
@@ -315,8 +279,7 @@ impl Disk {
             position,
             bytes,
             is_replacement,
-            ..
-        } = self.resolve(write);
+        } = write;
         if is_replacement {
             self.put_in_place(target);
             return;
@@ -374,7 +337,7 @@ impl Disk {
             position,
             bytes,
             ..
-        } = self.resolve(write);
+        } = write;
         let bytes = bytes.concat();
         let unit = rng.pick(&[SECTOR, 8 * SECTOR]);
         let place = usize::try_from(position).expect("small files");
@@ -464,7 +427,7 @@ impl Disk {
         self.journal.iter_mut().for_each(File::sync);
     }
 
-    /// Reads a file as a process does: a segment includes its packed writes.
+    /// Reads a file as a process does: a segment includes its spans and its packed writes.
     pub(crate) fn read(
         &self,
         source: Source,
@@ -473,7 +436,7 @@ impl Disk {
         rng: &mut Rng,
     ) -> Result<Bytes, DiskFault> {
         let bytes = self.read_file(source, position, size, rng)?;
-        Ok(self.with_packed(source, position, size, bytes))
+        Ok(self.with_parts(source, position, size, bytes))
     }
 
     /// Reads up to the end of the file. A range with a write in flight may return a mix of old and new
@@ -527,7 +490,6 @@ impl Disk {
     /// lost.
     pub(crate) fn crash(&mut self, power: bool, rng: &mut Rng) {
         for (_, write) in std::mem::take(&mut self.writes) {
-            let write = self.resolve(write);
             if !write.is_replacement {
                 self.tear(&write, rng);
             } else if rng.one_in(2) {
@@ -598,6 +560,7 @@ impl Disk {
                 );
             }
         }
+        self.remove_maps(group, below);
         let removed: Vec<_> = self
             .segments
             .extract_if(.., |key, _| is_removed(key))

@@ -85,22 +85,13 @@ impl World<'_> {
                 buffer,
             } => {
                 self.marks.segment_rolls += u64::from(position == 0 && number > 0);
-                let target = Target::File(Source::Segment { group, number });
-                let link = self.process(node).shard.query().link_of(write);
-                let packed = PackWrite {
+                let write = PackWrite {
                     write,
                     segment: (group, number),
                     position,
-                    buffer: buffer.clone(),
+                    buffer,
                 };
-                if self.maybe_pack(node, packed, link.is_some()) {
-                    return;
-                }
-                let number = match link {
-                    Some(link) => self.nodes[node].disk.link(target, buffer, link),
-                    None => self.nodes[node].disk.write(target, position, [buffer]),
-                };
-                self.schedule_completion(node, DiskOperation::Segment(number, write));
+                self.write_segment(node, write);
             }
             Effect::SegmentMend {
                 write,
@@ -132,6 +123,7 @@ impl World<'_> {
                 let count = self.nodes[node].disk.remove_segments(group, below);
                 self.marks.segments_removed += count as u64;
                 self.advance_packs(node);
+                self.maintain_shared_files(node);
             }
             Effect::Load {
                 load,

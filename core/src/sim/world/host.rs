@@ -2,6 +2,7 @@
 
 use super::World;
 use super::network::Party;
+use super::shared::SharedTask;
 use super::turn::Crashed;
 use crate::clocks::Clocks;
 use crate::shard::{Event, Request};
@@ -22,6 +23,7 @@ impl World<'_> {
             Event::CertificateExpired | Event::Rebalance => Some("it only hands leadership over"),
             Event::CannotLink => Some("it only selects copying, which a quarter of the seeds use"),
             Event::Expanded(..) => Some("no client stores Kafka batches"),
+            Event::SharedUsage(_) => Some("it only changes metrics"),
             Event::ArchiveAlarms(_) => Some("it only changes the text of a status"),
         };
         if let Some(reason) = skipped {
@@ -35,6 +37,7 @@ impl World<'_> {
     pub(super) fn serve_requests(&mut self, node: Party) {
         while let Some(request) = self.process(node).shard.take_request() {
             match request {
+                Request::Share(share) => self.begin_shared_task(node, SharedTask::Share(share)),
                 Request::Report(report) => self.process(node).reports.unsent.push(report),
                 Request::ColdRead(read) => self.read_archive(node, read),
                 Request::Imported(result) => self.on_imported(node, result),

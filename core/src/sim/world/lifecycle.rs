@@ -29,7 +29,8 @@ impl World<'_> {
         machine.has_power = true;
         // The real event loop also syncs these files before reading them.
         machine.disk.sync_pairs();
-        if self.swarm.has_packs() {
+        machine.disk.open_shared();
+        if self.swarm.has_packs() || self.burst_swarm.link_share().is_some() {
             machine.disk.open_packs();
         }
         machine.generation += 1;
@@ -126,6 +127,8 @@ impl World<'_> {
             "start",
             format_args!("generation {generation}"),
         );
+        let shared_files = self.nodes[node].disk.shared_files();
+        shared_files.expect(shard.rafts().map(|raft| raft.group()));
         self.oracle.on_opened(node, &shard, &mut self.marks);
         let router = Router::new(self.shard, self.placement.clone());
         let mut process = Process::new(self.now, shard, router, clock, &self.burst_swarm);
@@ -137,6 +140,7 @@ impl World<'_> {
         self.nodes[node].process = Some(process);
         self.check_revocations(node);
         self.update_links(node);
+        self.maintain_shared_files(node);
         self.schedule_operator();
         self.schedule_turn(node, self.now);
     }

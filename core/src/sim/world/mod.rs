@@ -15,6 +15,7 @@ pub(crate) mod node;
 mod packs;
 mod services;
 pub(crate) mod sharded;
+mod shared;
 mod turn;
 
 use std::cmp::Ordering;
@@ -104,6 +105,7 @@ pub(crate) enum DiskOperation {
     Segment(u64, SegmentWriteId),
     /// The current step of a batch of packed writes.
     PackStep,
+    Shared(Box<shared::SharedTask>),
     Read(Box<PendingRead>),
 }
 
@@ -114,7 +116,7 @@ impl DiskOperation {
             | Self::Identities(number)
             | Self::Marker(number, _)
             | Self::Segment(number, _) => Some(number),
-            Self::PackStep | Self::Read(_) => None,
+            Self::PackStep | Self::Shared(_) | Self::Read(_) => None,
         }
     }
 }
@@ -411,6 +413,11 @@ impl<'s> World<'s> {
             }
             Event::Completion {
                 node,
+                operation: DiskOperation::Shared(task),
+                ..
+            } => self.end_shared_task(node, *task),
+            Event::Completion {
+                node,
                 generation,
                 operation,
             } => {
@@ -463,7 +470,9 @@ impl<'s> World<'s> {
                 self.on_segment_stored(node, write);
                 Arrival::SegmentStored(write, true)
             }
-            DiskOperation::PackStep => unreachable!("it has its own handler"),
+            DiskOperation::PackStep | DiskOperation::Shared(_) => {
+                unreachable!("it has its own handler")
+            }
             DiskOperation::Read(read) => Arrival::Loaded(read.load, self.read(node, &read)),
         }
     }

@@ -119,6 +119,8 @@ pub(crate) struct Process {
     pub(crate) is_exiting: bool,
     pub(super) packs: PackHost,
     pub(super) services: NodeServices,
+    /// A step of the background work on shared files is scheduled.
+    pub(super) is_maintaining: bool,
 }
 
 impl Process {
@@ -152,6 +154,7 @@ impl Process {
             is_exiting: false,
             packs: PackHost::new(),
             services: NodeServices::default(),
+            is_maintaining: false,
         }
     }
 

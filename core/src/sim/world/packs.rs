@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::disk::Target;
 use super::network::Party;
 use super::node::Arrival;
+use super::shared::SharedTask;
 use super::{DiskOperation, Event, World};
 use crate::id::{GroupId, Nanos};
 use crate::limits::{PACK_LOG_COUNT_MIN, SECTOR_SIZE};
@@ -66,29 +67,33 @@ impl PackHost {
 }
 
 impl World<'_> {
-    /// Queues a segment write if it belongs in a batch, and returns whether it does.
-    pub(super) fn maybe_pack(&mut self, node: Party, write: PackWrite, is_link: bool) -> bool {
+    /// Queues a segment write if it belongs in a batch, and otherwise submits it.
+    pub(super) fn write_segment(&mut self, node: Party, write: PackWrite) {
         let (now, machine) = (self.now, &mut self.nodes[node]);
-        let Some(written) = &mut machine.disk.written else {
-            return false;
-        };
-        // A copy, because the shard reuses a buffer once nothing refers to it.
-        let buffer = (!is_link).then(|| Bytes::copy_from_slice(&write.buffer));
-        written.on_write(write.write, write.segment, write.position, buffer);
-        // Some processes have too few logs to start packs, but must use those that exist.
-        let log_count = PACK_LOG_COUNT_MIN - usize::from(machine.generation.is_multiple_of(4));
-        let (index, generation) = (&machine.disk.pack_index, machine.generation);
-        if !index.wants(write.segment, write.position, write.buffer.len(), log_count) {
-            return false;
+        let (disk, (group, number)) = (&mut machine.disk, write.segment);
+        if let Some(written) = &mut disk.written {
+            // A copy, because the shard reuses a buffer once nothing refers to it.
+            let buffer = Some(Bytes::copy_from_slice(&write.buffer));
+            written.on_write(write.write, write.segment, write.position, buffer);
         }
-        if is_link {
-            // The shard copies the blocks instead.
-            self.arrive(node, generation, Arrival::SegmentStored(write.write, false));
-        } else {
+        // Some processes have too few logs to start packs, but must use those that exist.
+        let starts_packs = self.swarm.has_packs() && !machine.generation.is_multiple_of(4);
+        let log_count = PACK_LOG_COUNT_MIN - usize::from(!starts_packs);
+        if !disk.shared_files().is_free(write.segment, write.position) {
+            self.begin_shared_task(node, SharedTask::MakeFree(write));
+        } else if (disk.pack_index).wants(
+            write.segment,
+            write.position,
+            write.buffer.len(),
+            log_count,
+        ) {
             self.process(node).packs.queue.push(now, write);
             self.advance_packs(node);
+        } else {
+            let target = Target::File(Source::Segment { group, number });
+            let number = disk.write(target, write.position, [write.buffer]);
+            self.schedule_completion(node, DiskOperation::Segment(number, write.write));
         }
-        true
     }
 
     /// Replaces a segment by its rebuilt file, after unpacking it if necessary.
@@ -100,11 +105,18 @@ impl World<'_> {
                 .push_back((write, segment));
             self.advance_packs(node);
         } else {
-            self.rename_segment(node, write, segment);
+            self.detach_segment(node, write, segment);
         }
     }
 
-    fn rename_segment(&mut self, node: Party, write: SegmentWriteId, segment: Segment) {
+    fn detach_segment(&mut self, node: Party, write: SegmentWriteId, segment: Segment) {
+        match self.nodes[node].disk.shared_files().has_files() {
+            true => self.begin_shared_task(node, SharedTask::Detach(write, segment)),
+            false => self.rename_segment(node, write, segment),
+        }
+    }
+
+    pub(super) fn rename_segment(&mut self, node: Party, write: SegmentWriteId, segment: Segment) {
         let disk = &mut self.nodes[node].disk;
         if let Some(written) = &mut disk.written {
             written.on_write(write, segment, 0, None);
@@ -178,7 +190,8 @@ impl World<'_> {
                 Change::None
             }
             Some(Step::Write(pack)) => {
-                let (mut bytes, entries) = pack.encode();
+                let mut bytes = Vec::new();
+                let entries = pack.encode(&mut bytes);
                 bytes.resize(bytes.len().next_multiple_of(SECTOR_SIZE), 0);
                 let change = Change::Add(pack.number, bytes.len() as u64, entries);
                 let number = disk.write(Target::Pack(pack.number), 0, [Bytes::from(bytes)]);
@@ -240,7 +253,7 @@ impl World<'_> {
             Goal::Store(writes) => writes,
             Goal::Replace(write, _) if !is_stored => vec![write],
             Goal::Replace(write, segment) => {
-                self.rename_segment(node, write, segment);
+                self.detach_segment(node, write, segment);
                 Vec::new()
             }
         };

@@ -41,12 +41,10 @@ fn holds_copies(store: &Store) -> bool {
     store.runs.iter().any(|run| flush_of(run).header.copies)
 }
 
-/// Whether two logs are linking the same journal file.
+/// Whether one table is being written for two logs.
 fn is_linking_shared_file(node: &Node) -> bool {
-    let slots: Vec<u32> = (node.pending.iter())
-        .filter_map(|it| node.linked_slot(it))
-        .collect();
-    slots.len() > 1 && slots[0] == slots[1]
+    let mut shares = node.pending.iter().filter_map(|it| node.share_of(it));
+    shares.any(|share| share.spans.len() > 1)
 }
 
 #[derive(Debug, Default)]
@@ -60,7 +58,7 @@ struct Coverage {
 impl Coverage {
     fn note(&mut self, node: &Node) {
         let kind = |operation: &Effect| match operation {
-            _ if node.linked_slot(operation).is_some() => "link",
+            _ if node.share_of(operation).is_some() => "link",
             Effect::Store(_) => "journal",
             Effect::SegmentRemove { .. } => "removal",
             Effect::SegmentWrite { buffer, .. } if SegmentFooter::check(buffer).is_ok() => "seal",
@@ -191,7 +189,7 @@ fn journal_and_segments_form_one_chain_in_every_crash_state() {
     }
 }
 
-/// Runs two equally hot logs, neither of which has enough of a journal file to link it alone. Calls `visit`
+/// Runs two equally hot logs, neither of which has enough of a journal file to share it alone. Calls `visit`
 /// after each turn.
 fn run_hot_logs(seed: u64, level: Level, mut visit: impl FnMut(&mut Workload)) {
     let mut workload = Workload::prepared(seed, |node| node.enable_links(60, level));
@@ -216,9 +214,9 @@ fn logs_that_share_a_journal_file_survive_every_crash_state() {
         assert!(seed < 10 + wanted / 10, "too few links: {coverage:#?}");
         // Crash points follow a link for a few turns, to include its checkpoint and the file's release.
         let mut turns_left = 0_u32;
-        run_hot_logs(seed, Level::V2, |workload| {
+        run_hot_logs(seed, Level::V5, |workload| {
             let node = &workload.node;
-            let is_linking = node.pending.iter().any(|it| node.linked_slot(it).is_some());
+            let is_linking = node.pending.iter().any(|it| node.share_of(it).is_some());
             turns_left = if is_linking {
                 4
             } else {
@@ -246,11 +244,11 @@ fn logs_that_share_a_journal_file_survive_every_crash_state() {
 }
 
 #[test]
-fn logs_share_a_journal_file_only_from_feature_level_2() {
-    for (level, expected) in [(Level::V1, false), (Level::V2, true)] {
+fn logs_share_a_journal_file_only_from_feature_level_5() {
+    for (level, expected) in [(Level::V4, false), (Level::V5, true)] {
         let mut has_linked = false;
         run_hot_logs(0, level, |Workload { node, .. }| {
-            has_linked |= node.pending.iter().any(|it| node.linked_slot(it).is_some());
+            has_linked |= node.pending.iter().any(|it| node.share_of(it).is_some());
         });
         assert_eq!(has_linked, expected, "{level:?}");
     }

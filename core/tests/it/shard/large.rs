@@ -152,7 +152,7 @@ fn a_record_above_the_logs_limit_is_refused_before_any_fragment_is_stored() {
 #[test]
 fn the_first_record_after_a_trim_survives_restarts_repairs_and_moves() {
     let mut log = Log::new(2);
-    // A linked journal file would be one segment for all records.
+    // A shared journal file would be one segment for all records.
     for node in 0..4 {
         log.cluster.nodes[node].setup.link_share = None;
         log.cluster.restart(node);

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::pack::format::DATA_AT;
 use ringwood_core::pack::{self, Segment};
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{FlockOperation, Mode, OFlags};
 
 use super::{PACKS_DIRECTORY, pack_name};
 use crate::disk::make_blocking;
@@ -87,18 +87,22 @@ impl Packed {
     }
 }
 
-/// `None` if the pack is lost.
+/// `None` if the pack is lost. Its file is not reused while the result is open.
 pub(super) fn open_pack(directory: &Path, number: u64) -> io::Result<Option<File>> {
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let opened = rustix::fs::open(directory.join(pack_name(number)), flags, Mode::empty());
     match opened.and_then(make_blocking) {
-        Ok(fd) => Ok(Some(fd.into())),
+        Ok(fd) => {
+            // Where this fails, so does the lock that precedes a reuse.
+            let _ = rustix::fs::flock(&fd, FlockOperation::NonBlockingLockShared);
+            Ok(Some(fd.into()))
+        }
         Err(errno) => ignore_loss(errno.into()).map(|()| None),
     }
 }
 
 /// Passes on only the errors after which the data may be intact.
-fn ignore_loss(error: io::Error) -> io::Result<()> {
+pub(in crate::disk) fn ignore_loss(error: io::Error) -> io::Result<()> {
     match io_error(&error) {
         cause if cause == IoError::Denied || cause.shortage().is_some() => Err(error),
         _ => Ok(()),
@@ -124,6 +128,6 @@ pub(super) fn read_pack(
     sectors.try_for_each(|(sector, at)| file.read_exact_at(sector, at).or_else(ignore_loss))
 }
 
-pub(super) fn io_error(error: &io::Error) -> IoError {
+pub(in crate::disk) fn io_error(error: &io::Error) -> IoError {
     IoError::of(Family::File, error.raw_os_error().unwrap_or(libc::EIO))
 }

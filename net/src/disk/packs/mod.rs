@@ -2,6 +2,7 @@
 
 mod index;
 pub(crate) mod queue;
+mod spares;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +23,9 @@ use super::segments::relative_path;
 use super::{Directory, DiskError, SegmentWrite, log_name, sync_directory, sync_file, write_all};
 use crate::ring::{AlignedBuffer, File, IoError};
 pub use index::{PackIndex, Packed};
-use index::{io_error, open_pack, read_pack};
+pub(super) use index::{ignore_loss, io_error};
+use index::{open_pack, read_pack};
+use spares::Spares;
 
 /// The directory of a shard's packs.
 pub const PACKS_DIRECTORY: &str = "packs";
@@ -55,7 +58,17 @@ pub struct Packs {
     /// Workers never hold it during I/O, because the event loop uses it.
     index: Mutex<PackIndex>,
     /// Held by the thread that runs a batch.
-    writer: Mutex<()>,
+    writer: Mutex<Memory>,
+}
+
+/// Reused by all batches. Otherwise the kernel must clear new pages for each.
+#[derive(Debug, Default)]
+struct Memory {
+    /// At most a batch of the largest packed writes: 16 MiB.
+    pack: Vec<u8>,
+    /// At most one segment write, with the packed writes before it.
+    merged: Option<AlignedBuffer>,
+    spares: Spares,
 }
 
 impl Packs {
@@ -72,9 +85,10 @@ impl Packs {
             }
             sync_directory(&packs.fd, &packs.path)?;
         }
+        Spares::remove_all(directory);
         Ok(Self {
             index: Mutex::new(index),
-            writer: Mutex::new(()),
+            writer: Mutex::default(),
         })
     }
 
@@ -125,9 +139,9 @@ impl Packs {
         directory: &Directory,
         writes: &[PackWrite],
     ) -> Result<(), DiskError> {
-        let _writer = lock(&self.writer);
+        let memory = &mut lock(&self.writer);
         let batch = Batch::store(&lock(&self.index).pieces, writes);
-        self.run(directory, batch, |_| true)
+        self.run(directory, memory, batch, |_| true)
     }
 
     /// Moves a segment's packed writes into its file. Call it before the file is replaced.
@@ -135,15 +149,16 @@ impl Packs {
     /// # Errors
     /// `Io`.
     pub fn unpack(&self, directory: &Directory, segment: Segment) -> Result<(), DiskError> {
-        let _writer = lock(&self.writer);
+        let memory = &mut lock(&self.writer);
         let batch = Batch::unpack(&lock(&self.index).pieces, segment);
-        self.run(directory, batch, DiskError::is_inconclusive)
+        self.run(directory, memory, batch, DiskError::is_inconclusive)
     }
 
     /// `is_fatal` tells whether an error of the merge ends the batch.
     fn run(
         &self,
         directory: &Directory,
+        memory: &mut Memory,
         mut batch: Batch,
         is_fatal: fn(&DiskError) -> bool,
     ) -> Result<(), DiskError> {
@@ -151,29 +166,40 @@ impl Packs {
             let step = batch.next_step(&lock(&self.index).pieces);
             match step {
                 None => return Ok(()),
-                Some(Step::Merge(merges)) => match merge(directory, &merges) {
+                Some(Step::Merge(merges)) => match merge(directory, &merges, &mut memory.merged) {
                     Err(error) if is_fatal(&error) => return Err(error),
                     _ => {}
                 },
-                Some(Step::Write(pack)) => self.write(directory, &pack)?,
-                Some(Step::Delete(number)) => self.delete(directory, number)?,
+                Some(Step::Write(pack)) => self.write(directory, &pack, memory)?,
+                Some(Step::Delete(number)) => self.delete(directory, number, &mut memory.spares)?,
             }
         }
     }
 
-    fn write(&self, directory: &Directory, pack: &NewPack) -> Result<(), DiskError> {
-        let (bytes, entries) = pack.encode();
+    fn write(
+        &self,
+        directory: &Directory,
+        pack: &NewPack,
+        memory: &mut Memory,
+    ) -> Result<(), DiskError> {
+        let bytes = &mut memory.pack;
+        let entries = pack.encode(bytes);
         let (packs, name) = (directory.child(PACKS_DIRECTORY)?, pack_name(pack.number));
         let path = packs.path.join(&name);
         // The page cache keeps the data for the merge.
-        let fd = packs.open_at(&name, OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC);
-        let file = File::from(fd.map_err(DiskError::io("creating", &path))?);
-        let written = write_all(&file, &bytes, 0, &path)
+        let (spare, file) = memory.spares.take(&packs)?;
+        let written = write_all(&file, bytes, 0, &path)
+            .and_then(|()| {
+                rustix::fs::ftruncate(&file, bytes.len() as u64)
+                    .map_err(DiskError::io("truncating", &path))
+            })
             .and_then(|()| sync_file(&file, &path))
+            .and_then(|()| spares::rename(&packs, &spare, &name))
             .and_then(|()| sync_directory(&packs.fd, &packs.path));
         if written.is_err() {
-            let removed =
-                (packs.unlink(&name)).and_then(|()| sync_directory(&packs.fd, &packs.path));
+            let removed = (packs.unlink(&spare))
+                .and_then(|()| packs.unlink(&name))
+                .and_then(|()| sync_directory(&packs.fd, &packs.path));
             let fatal = DiskError::io("removing", &path)(Errno::IO);
             return removed.map_err(|_| fatal).and(written);
         }
@@ -183,16 +209,26 @@ impl Packs {
         Ok(())
     }
 
-    fn delete(&self, directory: &Directory, number: u64) -> Result<(), DiskError> {
+    fn delete(
+        &self,
+        directory: &Directory,
+        number: u64,
+        spares: &mut Spares,
+    ) -> Result<(), DiskError> {
         let packs = directory.child(PACKS_DIRECTORY)?;
-        packs.unlink(&pack_name(number))?;
+        let pack_count = lock(&self.index).pieces.pack_count();
+        spares.put(&packs, &pack_name(number), pack_count - 1)?;
         sync_directory(&packs.fd, &packs.path)?;
         lock(&self.index).pieces.remove(number);
         Ok(())
     }
 }
 
-fn merge(directory: &Directory, merges: &[Merge]) -> Result<(), DiskError> {
+fn merge(
+    directory: &Directory,
+    merges: &[Merge],
+    memory: &mut Option<AlignedBuffer>,
+) -> Result<(), DiskError> {
     let (path, mut batch) = (directory.path.join(PACKS_DIRECTORY), Vec::new());
     for merge in merges {
         let Some(file) = open_for_merge(directory, merge.segment, merge.may_create())? else {
@@ -200,14 +236,24 @@ fn merge(directory: &Directory, merges: &[Merge]) -> Result<(), DiskError> {
         };
         let runs = merge.runs(|number, at, target| read_pack(&path, number, at, target));
         for (position, bytes) in runs.map_err(read_error(directory))? {
-            let mut buffer = AlignedBuffer::zeroed(bytes.len());
-            buffer.as_mut_slice().copy_from_slice(&bytes);
+            memory.take_if(|it| it.size() < bytes.len());
+            let buffer = memory.get_or_insert_with(|| AlignedBuffer::zeroed(bytes.len()));
+            let buffer = &mut buffer.as_mut_slice()[..bytes.len()];
+            buffer.copy_from_slice(&bytes);
+            let (group, number) = merge.segment;
+            write_all(
+                &file,
+                buffer,
+                position,
+                &directory.segment_path(group, number),
+            )?;
+            // The batch only syncs the file.
             batch.push(SegmentWrite {
                 write: SegmentWriteId(0),
-                group: merge.segment.0,
-                number: merge.segment.1,
+                group,
+                number,
                 position,
-                buffer: buffer.into_bytes(bytes.len()),
+                buffer: Bytes::new(),
                 file: Some(file.clone()),
             });
         }

@@ -46,6 +46,12 @@ impl PackQueue {
             .wants(segment, at, size, log_count)
     }
 
+    /// Whether a pack has bytes of a segment at this position or later.
+    pub(crate) fn has_from(&self, segment: Segment, position: u64) -> bool {
+        let index = lock(&self.packs.index);
+        index.pieces.locate(segment, position).is_some()
+    }
+
     pub(crate) fn push(&mut self, now: Nanos, write: PackWrite) {
         self.next.push(now, write);
     }

@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use rand_xoshiro::SplitMix64;
@@ -93,6 +94,7 @@ impl Model {
     fn pack_paths(&self) -> Vec<std::path::PathBuf> {
         let entries = std::fs::read_dir(self.directory.path().join(PACKS_DIRECTORY)).unwrap();
         let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+        paths.retain(|path| !path.to_string_lossy().contains("spare-"));
         paths.sort();
         paths
     }
@@ -186,6 +188,29 @@ fn a_read_survives_the_merge_and_deletion_of_its_packs() {
     model.store([].into_iter());
     assert!(packs.iter().all(|pack| !pack.exists()));
     assert!(finish(read, &model.packs).slices.concat() == model.expected[&segment]);
+}
+
+#[test]
+fn a_new_pack_overwrites_a_deleted_one_unless_that_is_being_read() {
+    for is_reading in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut model = Model::new(dir.path(), 2);
+        model.append(0..1, 2);
+        (3..7).for_each(|round| model.append(1..2, round));
+        let (segment, first) = ((log(0), 0), model.pack_paths().remove(0));
+        // It keeps the inode's number from being used again.
+        let old = std::fs::File::open(first).unwrap();
+        let file = model.directory.open_segment(log(0), 0).unwrap();
+        let mut read = FileRead::new(file, Some(segment), 0, model.end(0));
+        assert!(!is_reading || read.advance(&model.packs).unwrap().is_none());
+        model.packs.unpack(&model.directory, segment).unwrap();
+        (7..9).for_each(|round| model.append(1..2, round));
+        let new = model.pack_paths().pop().unwrap().metadata().unwrap();
+        assert_eq!(new.ino() == old.metadata().unwrap().ino(), !is_reading);
+        assert!(finish(read, &model.packs).slices.concat() == model.expected[&segment]);
+        model.restart();
+        model.check(usize::MAX);
+    }
 }
 
 #[test]

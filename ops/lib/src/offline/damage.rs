@@ -5,7 +5,6 @@ use std::fmt::Display;
 use ringwood_core::id::{Index, Offset};
 use ringwood_core::log::offline::{Fault, FaultKind};
 use ringwood_core::log::recovery::DiskFault;
-use ringwood_net::disk::LINK_SUFFIX;
 use serde::Serialize;
 
 use crate::cli::output::Wide;
@@ -96,8 +95,8 @@ fn describe_kind(kind: FaultKind) -> String {
     }
 }
 
-pub(super) fn describe_lost_link(segment: impl Display) -> String {
-    format!("the blocks are in {segment}{LINK_SUFFIX}, which is missing or cannot be opened")
+pub(super) fn describe_lost_link(file: impl Display) -> String {
+    format!("the blocks are in {file}, which is missing or cannot be opened")
 }
 
 pub fn describe_torn_sector(sector: usize) -> String {

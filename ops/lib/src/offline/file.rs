@@ -1,5 +1,6 @@
 //! Reads the files of a data directory as the node would see them.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -10,7 +11,9 @@ use ringwood_core::id::GroupId;
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::recovery::DiskFault;
 use ringwood_core::log::segment::link::LinkMap;
-use ringwood_net::disk::{LINK_SUFFIX, PackIndex, Packed};
+use ringwood_core::pack::Segment;
+use ringwood_core::shared::{self, Name, ReadDisk, SharedFiles, Span, Spans};
+use ringwood_net::disk::{LINK_SUFFIX, PackIndex, Packed, SharedReader, shared_path};
 use rustix::fs::OFlags;
 
 use super::damage::describe_lost_link;
@@ -29,6 +32,40 @@ pub struct OpenFile {
     link: Option<Box<(LinkMap, Self)>>,
     /// The part of a segment that is in packs.
     packed: Option<Packed>,
+    /// The parts of a segment that are in shared files.
+    spans: Option<(Spans, SharedReader)>,
+}
+
+/// The files of a shard that hold parts of its segments.
+#[derive(Debug)]
+pub(super) struct SegmentParts {
+    packs: PackIndex,
+    shared: SharedFiles,
+    reader: SharedReader,
+}
+
+impl SegmentParts {
+    pub(super) fn load(shard: &Path) -> std::io::Result<Self> {
+        let reader = SharedReader(shard.to_owned());
+        Ok(Self {
+            packs: PackIndex::load(shard)?,
+            shared: reader.open().map_err(std::io::Error::other)?,
+            reader,
+        })
+    }
+
+    /// Opens a segment with the other files that hold parts of it.
+    pub(super) fn open(&self, path: &Path, segment: Segment) -> std::io::Result<OpenFile> {
+        let mut file = OpenFile::linked(path)?;
+        let spans = self.shared.load(&self.reader, segment);
+        let spans = spans.map_err(std::io::Error::other)?;
+        file.packed = self.packs.packed(segment);
+        file.size = (file.size)
+            .max(file.packed.as_ref().map_or(0, Packed::end))
+            .max(spans.last().map_or(0, |span| span.range().end));
+        file.spans = Some((spans, self.reader.clone()));
+        Ok(file)
+    }
 }
 
 impl OpenFile {
@@ -43,31 +80,32 @@ impl OpenFile {
                 size: found.len(),
                 link: None,
                 packed: None,
+                spans: None,
             });
         }
         let why = "neither a file nor a directory";
         Err(std::io::Error::new(ErrorKind::InvalidInput, why))
     }
 
-    /// Opens a file that the user has named. A segment includes its linked and packed parts.
+    /// Opens a file that the user has named. A segment includes its parts in other files.
     pub fn whole(path: &Path) -> std::io::Result<Self> {
         let path = path.canonicalize()?;
-        let file = Self::segment(&path, packed_part(&path)?)?;
-        if file.lacks_link() {
-            output::message(format!("warning: {}", describe_lost_link(path.display())));
+        let file = match segment_of(&path) {
+            Some((shard, segment)) => SegmentParts::load(shard)?.open(&path, segment)?,
+            None => Self::linked(&path)?,
+        };
+        if let Some(lost) = file.describe_lost_file(path.display()) {
+            output::message(format!("warning: {lost}"));
         }
         Ok(file)
     }
 
-    /// Opens a segment with the other files that hold parts of it.
-    pub(super) fn segment(path: &Path, packed: Option<Packed>) -> std::io::Result<Self> {
+    fn linked(path: &Path) -> std::io::Result<Self> {
         let mut segment = Self::open(path)?;
         let mut link = path.as_os_str().to_owned();
         link.push(LINK_SUFFIX);
         let journal = Self::open(link.as_ref()).ok();
         segment.link = journal.and_then(|journal| Some(Box::new((segment.link_map()?, journal))));
-        segment.size = segment.size.max(packed.as_ref().map_or(0, Packed::end));
-        segment.packed = packed;
         Ok(segment)
     }
 
@@ -75,10 +113,21 @@ impl OpenFile {
         LinkMap::find(|position, size| self.read_sectors(position, size))
     }
 
-    /// Whether this is a linked segment without its journal file.
-    pub(super) fn lacks_link(&self) -> bool {
+    /// Names a missing file that holds blocks of this segment, whose name is given.
+    pub(super) fn describe_lost_file(&self, name: impl Display) -> Option<String> {
         let is_segment = self.read(0, 4).is_ok_and(|magic| magic == b"RWSG"[..]);
-        is_segment && self.link.is_none() && self.link_map().is_some()
+        if is_segment && self.link.is_none() && self.link_map().is_some() {
+            return Some(describe_lost_link(format_args!("{name}{LINK_SUFFIX}")));
+        }
+        let (spans, reader) = self.spans.as_ref()?;
+        // A shared file is deleted after its spans are copied into their segments.
+        let is_lost = |span: &&Span| {
+            matches!(reader.size(Name::Shared(span.file)), Ok(None))
+                && (self.read(span.range().start, SECTOR_SIZE))
+                    .is_ok_and(|start| start.iter().all(|byte| *byte == 0))
+        };
+        let file = spans.iter().find(is_lost)?.file;
+        Some(describe_lost_link(shared_path(Name::Shared(file))))
     }
 
     /// Reads up to `size` bytes; fewer at the end of the file.
@@ -99,6 +148,10 @@ impl OpenFile {
         bytes.truncate(done);
         if let Some((map, journal)) = self.link.as_deref() {
             map.fill(position, &mut bytes, |at, size| journal.read(at, size))?;
+        }
+        if let Some((spans, reader)) = &self.spans {
+            let filled = shared::fill(reader, spans, (position, size), &mut bytes);
+            filled.map_err(|_| DiskFault { errno: EIO })?;
         }
         if let Some(packed) = &self.packed {
             packed.fill(position, size, &mut bytes).map_err(fault)?;
@@ -122,17 +175,12 @@ impl OpenFile {
     }
 }
 
-/// The packed part of `SHARD/log-G/segment-N`; `None` for any other path.
-fn packed_part(path: &Path) -> std::io::Result<Option<Packed>> {
+/// The shard's directory and the segment of `SHARD/log-G/segment-N`; `None` for any other path.
+fn segment_of(path: &Path) -> Option<(&Path, Segment)> {
     let numbered = |path: &Path, prefix| number(path.file_name()?.to_str()?, prefix);
-    if let Some(segment) = numbered(path, "segment-")
-        && let Some(log) = path.parent()
-        && let Some(group) = numbered(log, "log-")
-        && let Some(shard) = log.parent()
-    {
-        return Ok(PackIndex::load(shard)?.packed((GroupId(group), segment)));
-    }
-    Ok(None)
+    let log = path.parent()?;
+    let segment = (GroupId(numbered(log, "log-")?), numbered(path, "segment-")?);
+    Some((log.parent()?, segment))
 }
 
 pub(super) fn fault(error: std::io::Error) -> DiskFault {

@@ -10,7 +10,7 @@ use ringwood_core::log::recovery::Recovered;
 use ringwood_core::log::segment::{SEGMENT_HEADER_SIZE, SegmentHeader};
 use ringwood_net::disk::segment_name;
 
-use super::damage::{Damage, describe_lost_link};
+use super::damage::Damage;
 use super::{Directory, segment_file};
 use crate::cli::exit::Failure;
 
@@ -216,8 +216,12 @@ impl Log {
             let file = segment_file(self.group, fault.number);
             let mut bad = Damage::in_segment(&self.name, file, fault);
             let segment = directory.segment(self.group, fault.number);
-            if fault.kind == FaultKind::Unknown && segment.is_some_and(|it| it.lacks_link()) {
-                bad.what = describe_lost_link(segment_name(fault.number));
+            // A hole reads as padding, so its blocks are missing.
+            if matches!(fault.kind, FaultKind::Unknown | FaultKind::Missing)
+                && let Some(lost) =
+                    segment.and_then(|it| it.describe_lost_file(segment_name(fault.number)))
+            {
+                bad.what = lost;
             }
             bad
         });

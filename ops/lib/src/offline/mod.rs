@@ -29,13 +29,13 @@ use ringwood_net::config::{CATALOG_FILES, EXCLUDED_FILE, damaged_catalog_files, 
 use ringwood_net::config::{
     ConfigError, IDENTITY_COPY_FILE, IDENTITY_FILE, Identity, shard_directory,
 };
-use ringwood_net::disk::{PACKS_DIRECTORY, PERSIST_FILE, PINS_FILE, PackIndex};
+use ringwood_net::disk::{PACKS_DIRECTORY, PERSIST_FILE, PINS_FILE, SHARED_DIRECTORY};
 use ringwood_net::disk::{journal_name, log_name, segment_name, spare_name};
 
 use crate::cli::exit::{Exit, Failure};
 use damage::Damage;
 pub use file::OpenFile;
-use file::fault;
+use file::{SegmentParts, fault};
 
 /// The directory of one shard. That of shard 0 is the node's.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ pub struct Directory {
     placement: Placement,
     topology: Option<Topology>,
     /// Read on first use.
-    packs: RefCell<Option<PackIndex>>,
+    parts: RefCell<Option<SegmentParts>>,
     /// The node's identity with this shard's logs, or why it cannot be read.
     pub identity: Result<Identity, ConfigError>,
     /// Holds the directory lock, if it was taken.
@@ -100,7 +100,7 @@ impl Directory {
             placement,
             identity,
             topology,
-            packs: RefCell::default(),
+            parts: RefCell::default(),
             _lock: None,
         }
     }
@@ -211,19 +211,19 @@ impl Directory {
         }
     }
 
-    /// Drops the cached pack index. Call it after the packs have changed.
-    pub(crate) fn forget_packs(&self) {
-        self.packs.take();
+    /// Call it after packs or maps have changed.
+    pub(crate) fn forget_parts(&self) {
+        self.parts.take();
     }
 
     /// Opens a segment; `None` if it is missing or unreadable.
     pub fn segment(&self, group: GroupId, number: u32) -> Option<OpenFile> {
-        let mut packs = self.packs.borrow_mut();
-        if packs.is_none() {
-            *packs = PackIndex::load(&self.path).ok();
+        let mut parts = self.parts.borrow_mut();
+        if parts.is_none() {
+            *parts = SegmentParts::load(&self.path).ok();
         }
-        let packed = packs.as_ref()?.packed((group, number));
-        OpenFile::segment(&self.path.join(segment_file(group, number)), packed).ok()
+        let path = self.path.join(segment_file(group, number));
+        parts.as_ref()?.open(&path, (group, number)).ok()
     }
 
     fn open_file(&self, name: &str) -> Option<OpenFile> {
@@ -387,6 +387,7 @@ impl Directory {
                 EXCLUDED_FILE,
                 PERSIST_FILE,
                 PACKS_DIRECTORY,
+                SHARED_DIRECTORY,
             ]
             .contains(&name)
                 || number(name, "journal-").is_some_and(|slot| slot < JOURNAL_FILE_COUNT)

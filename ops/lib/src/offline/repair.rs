@@ -135,9 +135,11 @@ impl Repairer<'_> {
         written
             .and_then(|()| disk::Packs::open(self.writer))
             .and_then(|packs| packs.unpack(self.writer, (log.group, number)))
+            .and_then(|()| disk::SharedReader(self.writer.path().into()).open())
+            .and_then(|shared| shared.detach(&mut self.writer.shared(), (log.group, number)))
             .and_then(|()| self.writer.replace_segment(log.group, number, false))
             .map_err(|error| error.to_string())?;
-        self.directory.forget_packs();
+        self.directory.forget_parts();
         Ok(count)
     }
 

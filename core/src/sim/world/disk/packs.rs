@@ -28,27 +28,30 @@ impl Disk {
         for ((group, number), size) in self.written.iter().flat_map(|it| it.sizes()) {
             let source = Source::Segment { group, number };
             let file = self.file(source).map(|file| file.content.share());
-            self.with_packed(source, 0, size, file.unwrap_or_default());
+            self.with_parts(source, 0, size, file.unwrap_or_default());
         }
     }
 
-    /// Lays a segment's packed writes over the result of a read of its file, and checks the outcome.
-    pub(super) fn with_packed(
+    /// Lays a segment's spans and packed writes over the result of a read of its file, and checks the outcome.
+    pub(super) fn with_parts(
         &self,
         source: Source,
         position: u64,
         size: usize,
         mut bytes: Bytes,
     ) -> Bytes {
-        let (Source::Segment { group, number }, Some(written)) = (source, &self.written) else {
+        let Source::Segment { group, number } = source else {
             return bytes;
         };
+        bytes = self.with_spans((group, number), (position, size), bytes);
         if let Some(packed) = self.pack_index.packed((group, number)) {
             let mut filled = bytes.to_vec();
             let Ok(()) = packed.fill(position, size, &mut filled, self.pack_reader());
             bytes = filled.into();
         }
-        written.check((group, number), position, size, &bytes);
+        if let Some(written) = &self.written {
+            written.check((group, number), position, size, &bytes);
+        }
         bytes
     }
 
@@ -80,7 +83,7 @@ impl Disk {
             .collect()
     }
 
-    /// A segment write, link or replacement is acknowledged.
+    /// A segment write or replacement is acknowledged.
     pub(crate) fn on_segment_stored(&mut self, write: SegmentWriteId) {
         if let Some(written) = &mut self.written {
             written.on_stored(write, |(group, number)| {

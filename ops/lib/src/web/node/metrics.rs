@@ -245,6 +245,10 @@ impl Scrape {
         out.counters("backpressure_appends", "Appends that were delayed or refused.", "cause", counts)?;
         out.counter("journal_writes", "Durable journal writes.", self.sum(|it| it.counters.journal_writes))?;
         out.counter("journal_written_bytes", "Bytes written to the journals.", self.sum(|it| it.counters.journal_bytes))?;
+        out.gauge("shared_files", "Former journal files that hold blocks of segments.", self.sum(|it| it.counters.shared.file_count))?;
+        out.gauge("shared_file_bytes", "Their size on the disk.", self.sum(|it| it.counters.shared.size))?;
+        out.gauge("shared_file_live_bytes", "The part of that which segments need.", self.sum(|it| it.counters.shared.live_size))?;
+        out.counter("shared_file_copied_bytes", "Bytes copied into segments to free shared files.", self.sum(|it| it.counters.shared.copied_size))?;
         out.counter("scrub_passes", "Scrub passes that every shard has completed.", least(|it| it.scrub_passes))?;
         out.counter("corruptions_found", "Corrupt ranges found.", self.sum(|it| it.corruptions_found))?;
         out.counter("corruptions_repaired", "Corrupt ranges repaired.", self.sum(|it| it.corruptions_repaired))

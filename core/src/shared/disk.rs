@@ -1,0 +1,122 @@
+//! The file operations that a host provides for shared files.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::Span;
+use crate::id::GroupId;
+use crate::log::segment::span::{Segment, SpanList};
+
+/// A larger table or map is corrupt. No span has less than 2 KiB per extent, so both copies take a 128th of the
+/// data at most.
+const LIST_SIZE_MAX: u64 = 16 << 20;
+
+/// A file in a shard's directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Name {
+    /// The shared file with this number.
+    Shared(u64),
+    /// Its table.
+    Table(u64),
+    /// A segment's own file.
+    Segment(Segment),
+    /// Its map.
+    Map(Segment),
+}
+
+/// The result of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Found {
+    /// All bytes were read.
+    Whole,
+    /// The file ends early, or has unreadable sectors.
+    Damaged,
+    /// The file does not exist.
+    Missing,
+}
+
+/// Blocking reads.
+pub trait ReadDisk {
+    /// A failed operation.
+    type Error;
+
+    /// The numbers that have a shared file or a table, in any order.
+    fn shared_files(&self) -> Result<Vec<u64>, Self::Error>;
+    /// The groups that have a directory.
+    fn groups(&self) -> Result<Vec<GroupId>, Self::Error>;
+    /// The numbers of a group's segments that have a map.
+    fn maps(&self, group: GroupId) -> Result<Vec<u32>, Self::Error>;
+    /// A file's size; `None` if it is missing. For a shared file, holes do not count.
+    fn size(&self, name: Name) -> Result<Option<u64>, Self::Error>;
+    /// Reads into zeroed memory. Missing and unreadable bytes stay zero.
+    fn read(&self, name: Name, position: u64, target: &mut [u8]) -> Result<Found, Self::Error>;
+}
+
+/// Blocking changes. Each is durable when it returns, unless it says otherwise.
+pub trait WriteDisk: ReadDisk {
+    /// Whether an operation may succeed later.
+    fn is_transient(error: &Self::Error) -> bool;
+    /// Gives the journal file in `slot` the name of a shared file. The name is durable with its table. The
+    /// journal must not overwrite that file afterwards.
+    fn link(&mut self, slot: u32, file: u64) -> Result<(), Self::Error>;
+    /// Writes a table or a map. A crash leaves the old map or the new one.
+    fn put(&mut self, name: Name, bytes: &[u8]) -> Result<(), Self::Error>;
+    /// Writes whole sectors to a segment's file, which must exist.
+    fn write(&mut self, segment: Segment, position: u64, bytes: &[u8]) -> Result<(), Self::Error>;
+    /// Deletes a shared file or a table, if it exists. Earlier reads must not be affected.
+    fn delete(&mut self, name: Name) -> Result<(), Self::Error>;
+    /// Frees these ranges of a shared file, unless it has another name. That need not be durable.
+    fn punch(&mut self, file: u64, holes: &[Range<u64>]) -> Result<(), Self::Error>;
+}
+
+/// Reads a table or a map; `None` if it is missing, corrupt or another file's.
+pub(super) fn read_list<D: ReadDisk>(disk: &D, name: Name) -> Result<Option<SpanList>, D::Error> {
+    let Some(size) = disk.size(name)?.filter(|size| *size <= LIST_SIZE_MAX) else {
+        return Ok(None);
+    };
+    let mut bytes = vec![0; size as usize];
+    disk.read(name, 0, &mut bytes)?;
+    let belongs = |span: &Span| [Name::Table(span.file), Name::Map(span.segment)].contains(&name);
+    Ok(SpanList::decode(&bytes).filter(|list| list.spans.iter().all(belongs)))
+}
+
+/// Fills in a span's part of `bytes`, which hold the segment from `position` on. They stay as they are if the
+/// shared file is missing.
+pub(super) fn read_span<D: ReadDisk>(
+    disk: &D,
+    span: &Span,
+    position: u64,
+    bytes: &mut [u8],
+) -> Result<Found, D::Error> {
+    let mut found = Found::Whole;
+    let filled = span.fill(position, bytes, |at, size| {
+        let mut source = vec![0; size];
+        match disk.read(Name::Shared(span.file), at, &mut source)? {
+            Found::Whole => {}
+            Found::Damaged => found = Found::Damaged,
+            Found::Missing => return Err(None),
+        }
+        Ok(Bytes::from(source))
+    });
+    match filled {
+        Ok(()) => Ok(found),
+        Err(error) => error.map_or(Ok(Found::Missing), Err),
+    }
+}
+
+/// Copies whole sectors of a span into the hole in its segment's file. Damaged ones are copied only with
+/// `accepts_damage`.
+pub(super) fn copy<D: WriteDisk>(
+    disk: &mut D,
+    span: &Span,
+    range: Range<u64>,
+    accepts_damage: bool,
+) -> Result<Found, D::Error> {
+    let mut bytes = vec![0; (range.end - range.start) as usize];
+    let found = read_span(disk, span, range.start, &mut bytes)?;
+    if found == Found::Whole || found == Found::Damaged && accepts_damage {
+        disk.write(span.segment, range.start, &bytes)?;
+    }
+    Ok(found)
+}

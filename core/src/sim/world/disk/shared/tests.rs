@@ -1,0 +1,311 @@
+//! Runs random work on shared files, and ends the process after each of its file operations in turn.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::*;
+use crate::bugs::{self, Bug};
+use crate::id::Nanos;
+use crate::log::ring::Ring;
+use crate::log::segment::link::LinkMap;
+use crate::shared::{Next, Span};
+use crate::sim::rng::Rng;
+
+const GROUPS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
+const FILE_SIZE: usize = 16 * SECTOR_SIZE;
+const PLENTY: u64 = 1 << 40;
+
+/// Stands in for a shard. It knows what its checkpoints cover.
+struct Model {
+    disk: Disk,
+    rng: Rng,
+    now: Nanos,
+    next_file: u64,
+    segments: BTreeMap<Segment, Vec<u8>>,
+}
+
+impl Model {
+    fn new(seed: u64) -> Self {
+        let ring = Ring {
+            file_size: FILE_SIZE as u64,
+            ..Ring::STANDARD
+        };
+        let mut model = Self {
+            disk: Disk::new(&ring),
+            rng: Rng::new(seed),
+            now: Nanos(0),
+            next_file: 0,
+            segments: BTreeMap::new(),
+        };
+        model.restart();
+        for group in GROUPS {
+            model.append((group, 0)).unwrap();
+        }
+        model
+    }
+
+    fn restart(&mut self) {
+        let limit = self.disk.limit;
+        self.disk.open_shared();
+        self.disk.limit = limit;
+        self.disk.shared_files().expect(GROUPS);
+        for group in GROUPS {
+            let first = self.segments.keys().find(|it| it.0 == group);
+            self.disk.remove_segments(group, first.map_or(0, |it| it.1));
+        }
+    }
+
+    fn active(&self, group: GroupId) -> Segment {
+        *self.segments.keys().rfind(|it| it.0 == group).unwrap()
+    }
+
+    fn noise(&mut self, size: usize) -> Vec<u8> {
+        let start = self.rng.below(251) as usize;
+        (start..start + size)
+            .map(|it| 1 + (it % 251) as u8)
+            .collect()
+    }
+
+    fn append(&mut self, segment: Segment) -> Result<(), Refused> {
+        let (files, bytes) = (self.disk.shared_files(), self.noise(SECTOR_SIZE));
+        let position = self.segments.get(&segment).map_or(0, Vec::len);
+        if !files.is_free(segment, position as u64) {
+            files.make_free(&mut self.disk, segment, position as u64)?;
+        }
+        let file = self.disk.segments.entry((segment.0.0, segment.1));
+        file.or_default().put(position, &bytes, true);
+        self.segments.entry(segment).or_default().extend(bytes);
+        Ok(())
+    }
+
+    /// A crash may lose the checkpoints of some logs.
+    fn share(&mut self) -> Result<(), Refused> {
+        let journal = self.noise(FILE_SIZE);
+        self.disk.journal[0].put(0, &journal, true);
+        let end = |group| LinkMap::at(self.segments[&self.active(group)].len() as u64);
+        let (mut maps, mut blocks, mut at) = (GROUPS.map(end), GROUPS.map(|_| Vec::<u8>::new()), 0);
+        for log in (0..GROUPS.len()).cycle() {
+            let size = 16 * self.rng.between(1, 600) as usize;
+            let Some(block) = journal.get(at..at + size) else {
+                break;
+            };
+            assert!(maps[log].push(at as u64, size as u64));
+            blocks[log].extend(block);
+            at += size;
+        }
+        let span = |(group, map)| Span {
+            segment: self.active(group),
+            file: self.next_file,
+            map: Arc::new(map),
+        };
+        let spans = Vec::from_iter(GROUPS.into_iter().zip(maps).map(span));
+        self.next_file += 1 + self.rng.below(2);
+        assert!(self.disk.shared_files().add(&mut self.disk, 0, &spans)?);
+        let is_cut = self.rng.one_in(4);
+        for (span, blocks) in spans.iter().zip(blocks) {
+            if !is_cut || self.rng.one_in(2) {
+                let known = self.segments.get_mut(&span.segment).unwrap();
+                known.extend(blocks);
+                known.resize(span.range().end as usize, 0);
+            }
+        }
+        if is_cut { Err(Refused) } else { Ok(()) }
+    }
+
+    fn trim(&mut self, group: GroupId) {
+        let below = self.active(group).1;
+        self.segments.retain(|it, _| it.0 != group || it.1 == below);
+        self.disk.remove_segments(group, below);
+    }
+
+    fn rebuild(&mut self, segment: Segment) -> Result<(), Refused> {
+        self.disk.shared_files().detach(&mut self.disk, segment)?;
+        self.disk.begin_change(true)?;
+        let bytes = self.noise(self.segments[&segment].len());
+        let mut file = File::default();
+        file.put(0, &bytes, true);
+        self.disk.segments.insert((segment.0.0, segment.1), file);
+        self.segments.insert(segment, bytes);
+        Ok(())
+    }
+
+    fn maintain(&mut self, free_size: u64) -> Result<Next, Refused> {
+        self.now = self.now.after(Nanos::from_millis(2_000));
+        let files = self.disk.shared_files();
+        files.maintain(&mut self.disk, self.now, free_size, 4 * SECTOR_SIZE as u64)
+    }
+
+    fn settle(&mut self, free_size: u64) {
+        assert!((0..10_000).any(|_| self.maintain(free_size) == Ok(Next::Never)));
+    }
+
+    fn step(&mut self) -> Result<(), Refused> {
+        let group = self.rng.pick(&GROUPS);
+        let active = self.active(group);
+        match self.rng.below(12) {
+            0..=3 => self.share(),
+            4 | 5 => self.append(active),
+            6 | 7 => self.append((group, active.1 + 1)),
+            8 => self.rebuild(active),
+            9 => {
+                self.trim(group);
+                Ok(())
+            }
+            kind => (0..12).try_for_each(|_| self.maintain(kind % 2 * PLENTY).map(drop)),
+        }
+    }
+
+    fn check(&mut self) {
+        for (&(group, number), expected) in &self.segments {
+            let source = Source::Segment { group, number };
+            let found = self.disk.read(source, 0, expected.len(), &mut Rng::new(0));
+            assert!(found.unwrap() == expected, "{source:?}");
+            // Readers search them.
+            let spans = self.disk.shared_files().load(&self.disk, (group, number));
+            let are_apart = |a: &Span, b: &Span| a.range().end <= b.range().start;
+            assert!(spans.unwrap().is_sorted_by(are_apart));
+        }
+    }
+
+    /// The bytes of the shared files, and those that segments have in them.
+    fn sizes(&self) -> (u64, u64) {
+        let size = |file| ReadDisk::size(&self.disk, Name::Shared(file)).unwrap();
+        let spans = |segment: &Segment| self.disk.shared_files().load(&self.disk, *segment);
+        let spans = self
+            .segments
+            .keys()
+            .flat_map(|it| spans(it).unwrap().to_vec());
+        let live = spans.filter(|it| size(it.file).is_some());
+        let sizes = (0..self.next_file).filter_map(size);
+        (sizes.sum(), live.map(|it| it.map.size()).sum())
+    }
+}
+
+/// Returns whether the process got to end after that many file operations.
+fn run(seed: u64, change_count: u64) -> bool {
+    let (mut model, mut has_ended) = (Model::new(seed), false);
+    model.disk.limit.change_count = Some(change_count);
+    for _ in 0..30 {
+        if model.step().is_err() {
+            let count = &mut model.disk.limit.change_count;
+            has_ended |= count.take_if(|it| *it == 0).is_some();
+            model.restart();
+        }
+        model.check();
+    }
+    model.disk.limit.change_count = None;
+    model.settle(PLENTY);
+    model.check();
+    let (size, live_size) = model.sizes();
+    assert!(4 * size <= 5 * live_size, "{size} for {live_size}");
+    assert_eq!(model.disk.shared_files().usage().live_size, live_size);
+    has_ended
+}
+
+#[test]
+fn checkpointed_spans_survive_every_crash_state_and_the_space_returns() {
+    let state_count = |seed| (0..).take_while(|count| run(seed, *count)).count();
+    assert!((0..8).map(state_count).sum::<usize>() > 200);
+}
+
+#[test]
+fn each_ordering_rule_is_needed() {
+    for bug in [
+        Bug::TableLeavesBeforeMap,
+        Bug::SpanSurvivesOverwrite,
+        Bug::SpansSurviveReplacement,
+        Bug::SharedFileDeletedBeforeCopy,
+    ] {
+        bugs::inject(Some(bug));
+        let fails = |seed| catch_unwind(AssertUnwindSafe(|| run(seed, u64::MAX))).is_err();
+        assert!((0..8).any(fails), "{bug:?}");
+    }
+}
+
+/// Six files, in which all logs have their first segment.
+fn filled() -> Model {
+    let mut model = Model::new(1);
+    while ReadDisk::shared_files(&model.disk).unwrap().len() < 12 {
+        if model.share().is_err() {
+            model.restart();
+        }
+    }
+    model
+}
+
+fn delete_first_segment(model: &mut Model, group: GroupId) {
+    model.append((group, 1)).unwrap();
+    model.trim(group);
+}
+
+#[test]
+fn a_trim_frees_a_full_disk() {
+    let mut model = filled();
+    let (before, _) = model.sizes();
+    delete_first_segment(&mut model, GROUPS[0]);
+    model.disk.limit.is_full = true;
+    for _ in 0..20 {
+        let _ = model.maintain(0);
+    }
+    model.check();
+    assert!(model.sizes().0 < before / 16 * 15);
+    // The freed space is enough for copies, which free the rest.
+    model.disk.limit.is_full = false;
+    model.settle(0);
+    model.check();
+    let (size, live_size) = model.sizes();
+    assert!(16 * size <= 17 * live_size);
+}
+
+#[test]
+fn a_lost_map_or_segment_is_no_reason_to_delete_its_blocks() {
+    for is_map in [true, false] {
+        let mut model = filled();
+        let (segment, mut kept) = ((GROUPS[2], 0), File::default());
+        model.settle(PLENTY);
+        let map = model.disk.shared.remove(&Name::Map(segment)).unwrap();
+        if !is_map {
+            kept = model.disk.segments.remove(&(3, 0)).unwrap();
+        }
+        model.restart();
+        delete_first_segment(&mut model, GROUPS[0]);
+        delete_first_segment(&mut model, GROUPS[1]);
+        model.settle(0);
+        model.disk.shared.insert(Name::Map(segment), map);
+        model.disk.segments.entry((3, 0)).or_insert(kept);
+        model.restart();
+        model.check();
+    }
+}
+
+#[test]
+fn an_overwritten_span_of_a_deleted_file_hides_no_later_span() {
+    let mut model = filled();
+    let segment = (GROUPS[2], 0);
+    delete_first_segment(&mut model, GROUPS[0]);
+    delete_first_segment(&mut model, GROUPS[1]);
+    model.settle(PLENTY);
+    model.restart();
+    assert!(!model.disk.shared_files().has_files());
+    // No checkpoint had covered the map's first span.
+    model
+        .segments
+        .get_mut(&segment)
+        .unwrap()
+        .truncate(SECTOR_SIZE);
+    model.append(segment).unwrap();
+    while model.share().is_err() {}
+    model.check();
+}
+
+#[test]
+fn a_file_without_its_table_is_kept_while_a_map_names_it() {
+    let mut model = filled();
+    model.disk.shared.remove(&Name::Table(0)).unwrap();
+    model.restart();
+    delete_first_segment(&mut model, GROUPS[0]);
+    delete_first_segment(&mut model, GROUPS[1]);
+    model.settle(PLENTY);
+    model.check();
+    assert!(!model.disk.shared.contains_key(&Name::Shared(0)));
+}

@@ -1,0 +1,137 @@
+//! The worker threads that read maps and shared files, and that return the space of shared files.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ringwood_core::id::Nanos;
+use ringwood_core::limits::LOAD_COUNT_MAX;
+use ringwood_core::pack::Segment;
+use ringwood_core::shared::{Next, SharedFiles, Spans, Usage};
+
+use super::prefetch::Prefetch;
+use crate::clock;
+use crate::disk::{Directory, DiskError};
+use crate::ring::Waker;
+use crate::threading::Worker;
+
+/// The pause after an error, and while logs may still delete their spans.
+const PAUSE: Nanos = Nanos::from_millis(1_000);
+/// The pause while copies yield to the journal.
+const YIELD_PAUSE: Nanos = Nanos::from_millis(4);
+
+type Step = (Result<Next, DiskError>, Usage);
+
+#[derive(Debug)]
+pub(crate) struct SharedWorkers {
+    pub(crate) files: Arc<SharedFiles>,
+    pub(crate) prefetch: Prefetch,
+    loader: Worker<Segment, (Segment, bool)>,
+    loading: BTreeSet<Segment>,
+    /// Takes the bytes that a step may copy.
+    maintainer: Worker<u64, Step>,
+    is_due: bool,
+    has_failed: bool,
+    /// When the next step is due otherwise, and whether it copies.
+    next: Option<(Nanos, bool)>,
+}
+
+impl SharedWorkers {
+    pub(in crate::disk) fn start(
+        directory: &Arc<Directory>,
+        files: &Arc<SharedFiles>,
+        waker: &Waker,
+    ) -> std::io::Result<Self> {
+        let prefetch = Prefetch::start(directory.path().into(), waker.clone())?;
+        let (own_directory, own_files) = (Arc::clone(directory), Arc::clone(files));
+        let load = move |segment| {
+            (
+                segment,
+                own_files.load(&own_directory.shared(), segment).is_ok(),
+            )
+        };
+        let (directory, own_files) = (Arc::clone(directory), Arc::clone(files));
+        let maintain = move |copy_size| {
+            let next = directory.space().and_then(|space| {
+                let disk = &mut directory.shared();
+                own_files.maintain(disk, clock::now(), space.free_size, copy_size)
+            });
+            (next, own_files.usage())
+        };
+        Ok(Self {
+            files: Arc::clone(files),
+            prefetch,
+            loader: Worker::start("maps", LOAD_COUNT_MAX, waker.clone(), load)?,
+            loading: BTreeSet::new(),
+            maintainer: Worker::start("shared", 1, waker.clone(), maintain)?,
+            is_due: true,
+            has_failed: false,
+            next: None,
+        })
+    }
+
+    /// A segment's spans. If they must be read first, `take_loaded` tells when to ask again.
+    pub(crate) fn spans(&mut self, segment: Segment) -> Option<Spans> {
+        let spans = self.files.cached(segment);
+        if spans.is_none() && self.loading.len() < LOAD_COUNT_MAX && self.loading.insert(segment) {
+            self.loader.submit(segment);
+        }
+        spans
+    }
+
+    /// Whether any spans have been read since the last call.
+    pub(crate) fn take_loaded(&mut self) -> bool {
+        let mut has_any = false;
+        while let Some((segment, is_loaded)) = self.loader.take() {
+            self.loading.remove(&segment);
+            has_any |= is_loaded;
+        }
+        has_any
+    }
+
+    /// Spans were added or released, or the disk has filled up.
+    pub(crate) fn on_changed(&mut self) {
+        self.is_due |= self.files.has_files();
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Nanos> {
+        self.next.map(|(at, _)| at)
+    }
+
+    /// Starts the next step if it is due. `pace` returns the bytes that may be copied now. After a step, it
+    /// returns the totals and any new error. An error costs only space, so the step is repeated.
+    pub(crate) fn advance(
+        &mut self,
+        now: Nanos,
+        pace: impl FnOnce() -> Option<u64>,
+    ) -> Option<(Option<DiskError>, Usage)> {
+        let step = self.maintainer.take();
+        if let Some((next, _)) = &step {
+            self.next = match next {
+                Ok(Next::Now) => Some((now, false)),
+                Ok(Next::Copy) => Some((now, true)),
+                Ok(Next::Later) | Err(_) => Some((now.after(PAUSE), false)),
+                Ok(Next::Never) => None,
+            };
+        }
+        if self.maintainer.pending_count() == 0 {
+            let copy_size = match self.next.take_if(|(at, _)| *at <= now) {
+                Some((_, true)) => pace().or_else(|| {
+                    self.next = Some((now.after(YIELD_PAUSE), true));
+                    None
+                }),
+                due => due.map(|_| 0),
+            };
+            if std::mem::take(&mut self.is_due) || copy_size.is_some() {
+                self.next = None;
+                self.maintainer.submit(copy_size.unwrap_or(0));
+            }
+        }
+        let (next, usage) = step?;
+        let error = next.err();
+        let had_failed = std::mem::replace(&mut self.has_failed, error.is_some());
+        Some((
+            error.filter(|it| !had_failed && it.shortage().is_none()),
+            usage,
+        ))
+    }
+}
