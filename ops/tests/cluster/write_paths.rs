@@ -1,4 +1,4 @@
-//! Linked segments and packs keep every acknowledged record through kills, power cuts and corruption.
+//! Shared files and packs keep every acknowledged record through kills, power cuts and corruption.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -155,6 +155,7 @@ impl Campaign {
         let paths = entries.into_iter().flatten().flatten().map(|it| it.path());
         let mut paths: Vec<_> = paths
             .filter(|path| path.to_string_lossy().ends_with(suffix))
+            .filter(|path| !path.to_string_lossy().contains("/spare-"))
             .collect();
         paths.sort();
         paths
@@ -305,57 +306,96 @@ fn a_hot_log_keeps_its_journal_files_as_segments() {
         log_count: 1,
         record_size: 64 << 10,
         record_count: 1_100,
-        watched: "log-1",
+        watched: "shared",
     });
     campaign.repair(".journal");
     campaign.trim();
-    eventually("trimming deletes the linked files", || {
-        (0..3).all(|node| campaign.files(node, ".journal").is_empty())
+    eventually("trimming deletes the shared files", || {
+        (0..3).all(|node| campaign.files(node, "").is_empty())
     });
 }
 
 #[test]
-fn hot_logs_share_journal_files_and_free_their_parts_separately() {
+fn many_logs_share_journal_files_and_one_log_does_not_keep_them() {
     let mut campaign = Campaign::run(Workload {
-        log_count: 3,
-        record_size: 128 << 10,
-        record_count: 160,
-        watched: "log-1",
+        log_count: 24,
+        record_size: 32 << 10,
+        record_count: 80,
+        watched: "shared",
     });
-    // A file that all logs have linked, of which the first has less than half, and that has left the journal.
-    let find = |campaign: &Campaign, node: usize| {
-        let journal = |slot| campaign.nodes.dirs[node].join(format!("journal-{slot}"));
-        let inode = |file: &Path| file.metadata().unwrap().ino();
-        let is_shared = |file: &PathBuf| {
-            file.metadata().is_ok_and(|it| it.nlink() == 3)
-                && size_of(&file.with_extension("")) < JOURNAL_FILE_SIZE / 2
-                && (0..4).all(|slot| inode(&journal(slot)) != inode(file))
-        };
-        let file = campaign.files(node, ".journal").into_iter().find(is_shared);
-        Some((node, file?))
-    };
-    let shared = (0..DAMAGE_ATTEMPTS).find_map(|_| {
-        let found = (0..3).find_map(|node| find(&campaign, node));
-        if found.is_none() {
-            campaign.cycle(&[], Duration::ZERO, false);
-        }
-        found
+    campaign.repair(".journal");
+    let find = |campaign: &Campaign| (0..3).find(|it| !campaign.files(*it, ".journal").is_empty());
+    let node = (0..DAMAGE_ATTEMPTS).find_map(|_| {
+        campaign.cycle(&[], Duration::ZERO, false);
+        find(&campaign)
     });
-    let (node, file) = shared.expect("no journal file is shared");
+    let node = node.expect("no journal file is shared");
 
-    campaign.trim_logs(1..3);
+    campaign.trim_logs(1..24);
     campaign.workload.log_count = 1;
-    // The power fails at about the time when the holes are made.
-    let delay = Duration::from_millis(fastrand::u64(..1_200));
+    // The power fails at about the time when the last log's spans are copied.
+    let delay = Duration::from_millis(fastrand::u64(2_800..3_400));
     campaign.workload.record_count = 1;
     campaign.cycle(&[node], delay, true);
-    eventually("the other logs' parts are freed", || {
-        512 * file.metadata().unwrap().blocks() < JOURNAL_FILE_SIZE / 3 * 2
-    });
+    eventually("the shared files are deleted", || find(&campaign).is_none());
     campaign.check(node);
     let dir = campaign.stop(node);
     document(&["verify"], &dir, 0);
     check_segment_tools(&dir);
+}
+
+/// The bytes that a directory's files take on the disk.
+fn allocated_size(dir: &Path) -> u64 {
+    let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let sizes = files.filter_map(|it| it.metadata().ok());
+    sizes.map(|it| 512 * it.blocks()).sum()
+}
+
+#[test]
+fn a_hundred_logs_are_written_once_and_a_trim_frees_their_full_disk() {
+    let home = tempdir();
+    let Some(disks) = file_systems_of_size(home.path(), 1, 1 << 30) else {
+        return;
+    };
+    std::os::unix::fs::symlink("node-1", home.path().join("n1")).unwrap();
+    let workload = Workload {
+        log_count: 100,
+        record_size: 32 << 10,
+        record_count: 106,
+        watched: "shared",
+    };
+    let logs = Vec::from_iter((0..workload.log_count).map(|log| format!("log-{log}")));
+    let args = format!("--shards 1 --logs {}", logs.join(","));
+    let nodes = Nodes::init(current(), home.path(), 1, &args);
+    let served = nodes.serve_all(current(), "--spin never");
+    let mut campaign = Campaign {
+        served: served.into_iter().map(Some).collect(),
+        disks: Some(disks),
+        nodes,
+        workload,
+        offsets: 0..0,
+        home,
+    };
+    // An idle journal is copied, and a busy machine may pause the load for that long.
+    let is_shared = (0..DAMAGE_ATTEMPTS).any(|_| {
+        campaign.trim();
+        campaign.cycle(&[], Duration::ZERO, false);
+        let size = |name: &str| allocated_size(&campaign.nodes.dirs[0].join(name));
+        let copied: u64 = (1..=100).map(|it| size(&format!("log-{it}"))).sum();
+        size("shared") > 3 * JOURNAL_FILE_SIZE && copied < JOURNAL_FILE_SIZE * 3 / 2
+    });
+    assert!(is_shared, "the records are copied into segments");
+
+    let shared = campaign.nodes.dirs[0].join("shared");
+    campaign.disks.as_ref().unwrap()[0].fill();
+    let before = allocated_size(&shared);
+    // Too few for a copy to be worth it, even with space.
+    campaign.trim_logs(90..100);
+    eventually("the trimmed logs' parts are freed", || {
+        allocated_size(&shared) < before - JOURNAL_FILE_SIZE / 12
+    });
+    campaign.workload.log_count = 90;
+    campaign.check(0);
 }
 
 #[test]
@@ -363,7 +403,7 @@ fn the_next_replacement_file_is_filled_once_the_journal_is_copied() {
     let home = tempdir();
     let nodes = Nodes::init(current(), home.path(), 1, "--shards 1 --logs log-0");
     let path = |name: &str| nodes.dirs[0].join(name);
-    // A second name makes the node replace a file, as if a segment had linked it.
+    // A second name makes the node replace a file, as if it were shared.
     skip_journal_fill(&nodes.dirs[0]);
     for name in ["journal-1", "journal-2"] {
         std::fs::hard_link(path(name), home.path().join(name)).unwrap();

@@ -183,7 +183,16 @@ fn leases_users_and_kafka_offsets_of_0_1_1_are_kept() {
 
 #[tokio::test]
 async fn linked_segments_and_packs_of_0_1_1_open_whole() {
-    let Some(old) = &release("0.1.1") else { return };
+    open_linked_segments_and_packs("0.1.1").await;
+}
+
+#[tokio::test]
+async fn linked_segments_and_packs_of_0_1_4_open_whole() {
+    open_linked_segments_and_packs("0.1.4").await;
+}
+
+async fn open_linked_segments_and_packs(version: &str) {
+    let Some(old) = &release(version) else { return };
     let home = tempdir();
     let logs: Vec<_> = (0..1_000).map(|log| format!("log-{log}")).collect();
     let nodes = Nodes::init(old, home.path(), 1, &format!("--logs {}", logs.join(",")));

@@ -45,6 +45,8 @@ pub(super) enum Count {
     Replacements,
     Upgrades,
     ArchiveReplacements,
+    /// Parts of the model's logs that a flood has put in shared files.
+    Spans,
     Kills,
     KillsOfAll,
     Pauses,
@@ -76,6 +78,8 @@ impl Counts {
             (Count::Recreations, mix.recreations),
             (Count::Replacements, mix.member_changes),
             (Count::Upgrades, mix.upgrade.is_some()),
+            // The disks that can be filled are too small for a flood.
+            (Count::Spans, mix.sharing && !mix.full_disks),
             (Count::Kills, mix.kills),
             (Count::Pauses, mix.pauses),
             (Count::FullDisks, mix.full_disks),

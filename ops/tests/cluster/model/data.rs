@@ -37,8 +37,12 @@ impl Record {
     }
 
     pub(super) fn large(key: u32) -> Self {
+        Self::of_size(key, LARGE_SIZE_MAX / 2)
+    }
+
+    pub(super) fn of_size(key: u32, size: usize) -> Self {
         Self {
-            size: Some(LARGE_SIZE_MAX / 2),
+            size: Some(size),
             ..Self::small(key)
         }
     }

@@ -78,6 +78,8 @@ struct Mix {
     large: bool,
     /// Some topics are tiered, and their archive has outages, moves and is abandoned.
     tiering: bool,
+    /// Some blocks stay in shared files.
+    sharing: bool,
     kills: bool,
     pauses: bool,
     full_disks: bool,
@@ -143,6 +145,9 @@ impl Mix {
             full_disks: odds(30),
             large: odds(70),
             tiering: seed % 3 != 2,
+            sharing: seed % 4 != 3
+                && bug.is_none()
+                && cluster::binary() == ringwood_testing::current(),
             bug,
         }
     }

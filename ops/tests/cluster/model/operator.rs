@@ -2,6 +2,7 @@
 
 mod archive;
 mod backups;
+mod flood;
 
 use std::path::PathBuf;
 use std::sync::PoisonError;
@@ -200,19 +201,9 @@ impl<'a> Operator<'a> {
             Count::Backups | Count::Drills => self.start_backup(),
             Count::Recreations => self.recreate_topic(),
             Count::Replacements => self.replace_node(),
+            Count::Spans => self.share_files(),
             fault => self.cause(fault),
         }
-    }
-
-    /// Overloads the nodes through other logs, which pushes the model's blocks out of the write caches.
-    fn flood(&mut self) {
-        self.world.note("flood 40 other logs");
-        self.await_backup();
-        let logs = Vec::from_iter((0..40).map(|it| format!("flood{it}")));
-        self.run(&format!("log create {}", logs.join(" ")));
-        let load = "--closed --concurrency 256 --payload 32KiB --warmup 0s --duration 2s";
-        self.run(&format!("bench {load} --log {}", logs.join(",")));
-        self.run(&format!("log delete {} --yes", logs.join(" ")));
     }
 
     fn check_nodes(&mut self) {
