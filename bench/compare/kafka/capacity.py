@@ -21,13 +21,14 @@ from clusters import Failure, addresses, device_bytes_written, run, start_ringwo
 SATURATED = "--closed --concurrency 16384"
 LOADS = {
     "1": SATURATED,
-    "100": f"{SATURATED} --logs 100",
-    "1000": f"{SATURATED} --logs 1000",
-    "10000": f"{SATURATED} --logs 10000",
+    **{f"{it}": f"{SATURATED} --logs {it}" for it in (12, 30, 100, 1000, 10000)},
+    **{f"{it}-1KiB": f"{SATURATED} --logs {it} --payload 1KiB" for it in (1, 12, 30, 100, 1000)},
     "producers": f"{SATURATED} --producers 200",
     "large": "--closed --concurrency 1024 --payload 16KiB",
     "moderate": "--rate 80000",
 }
+# Idle nodes copy the rest of their journals within this time. Those bytes count too.
+SETTLE_SECONDS = 4
 NODE_COUNT = 3
 WRITER_COUNT = 2 * NODE_COUNT
 WRITE_SIZE = 2 << 20
@@ -54,6 +55,14 @@ def disk_ceiling(home: Path) -> float:
     return (len(times) - 1) * WRITER_COUNT * WRITE_COUNT * WRITE_SIZE / (times[-1] - times[0])
 
 
+def await_health(client: list[str]) -> None:
+    for _ in range(60):
+        time.sleep(0.5)
+        with suppress(Failure):
+            run([*client, "status"])
+            return
+
+
 def measure(args: argparse.Namespace, binary: str, load: str) -> dict[str, float]:
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=args.dir)))
@@ -61,11 +70,7 @@ def measure(args: argparse.Namespace, binary: str, load: str) -> dict[str, float
         ceiling = disk_ceiling(home)
         cluster = start_ringwood(stack, home, args.port, binary, 1, args.serve_flags.split())
         client = [args.ringwood[0], f"--endpoints={endpoints}", "--timeout=60s"]
-        for _ in range(60):
-            time.sleep(0.5)
-            with suppress(Failure):
-                run([*client, "status"])
-                break
+        await_health(client)
         run([*client, "log", "create", "log-0"])
         bench = [*client, "bench", *LOADS[load].split(), "--warmup=0s", "--output=json"]
         bench += [] if "--logs" in bench else ["--log=log-0"]
@@ -73,7 +78,9 @@ def measure(args: argparse.Namespace, binary: str, load: str) -> dict[str, float
         run([*bench, "--duration=100ms"])
         written, cpu = device_bytes_written(home), cluster.cpu_seconds()
         report = json.loads(run([*bench, f"--duration={args.seconds}s"]))
-        cpu, end = cluster.cpu_seconds() - cpu, device_bytes_written(home)
+        cpu = cluster.cpu_seconds() - cpu
+        time.sleep(SETTLE_SECONDS)
+        end = device_bytes_written(home)
         if written is None or end is None:
             raise Failure(f"{args.dir} is not on a block device; choose another with --dir")
         late = [it["acked"] for it in report["intervals"] if args.seconds / 2 <= it["at_s"] < args.seconds]

@@ -67,7 +67,7 @@ class Cluster:
     log: Path
     servers: dict[int, subprocess.Popen[bytes]] = field(default_factory=dict)
 
-    def start(self) -> None:
+    def start(self, poll_seconds: float = 0.2) -> None:
         """Starts the servers that do not run, and waits until all listen."""
         for number, command in enumerate(self.commands):
             if number not in self.servers or self.servers[number].poll() is not None:
@@ -79,7 +79,7 @@ class Cluster:
         while not all(listens(int(it.rpartition(":")[2])) for it in self.bootstrap.split(",")):
             if time.monotonic() > deadline or any(it.poll() is not None for it in self.servers.values()):
                 raise Failure(f"{self.commands[0][0]} did not start:\n{self.log.read_text()}")
-            time.sleep(0.2)
+            time.sleep(poll_seconds)
 
     @property
     def procs(self) -> list[Path]:
