@@ -23,6 +23,8 @@ pub enum Name {
     Segment(Segment),
     /// Its map.
     Map(Segment),
+    /// Its corrupt file, which is kept while the segment lacks blocks that no replica has.
+    Lost(Segment),
 }
 
 /// The result of a read.
@@ -57,8 +59,7 @@ pub trait ReadDisk {
 pub trait WriteDisk: ReadDisk {
     /// Whether an operation may succeed later.
     fn is_transient(error: &Self::Error) -> bool;
-    /// Gives the journal file in `slot` the name of a shared file. The name is durable with its table. The
-    /// journal must not overwrite that file afterwards.
+    /// Gives the journal file in `slot` the name of a shared file. The journal must not overwrite it afterwards.
     fn link(&mut self, slot: u32, file: u64) -> Result<(), Self::Error>;
     /// Writes a table or a map. A crash leaves the old map or the new one.
     fn put(&mut self, name: Name, bytes: &[u8]) -> Result<(), Self::Error>;

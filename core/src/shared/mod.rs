@@ -10,6 +10,7 @@
 //! | A map cancels a span before another write takes its position. | A crash can lose the span's checkpoint. |
 //! | A segment's spans are copied into its file and cancelled before a rebuilt file replaces it. | The new file has other positions. |
 //! | A file is deleted once each of its spans is deleted, cancelled or copied into its segment. | A span without its file is read from the segment, so no map changes. |
+//! | A table is durable before its file has a name, and is deleted after it. | A file without a table is then damaged, and is kept. |
 //! | File numbers only rise. | Maps may name deleted files. |
 //!
 //! The functions that take a disk block on it. A node calls them on worker threads, and the simulator runs the
@@ -153,7 +154,6 @@ impl SharedFiles {
         {
             self.merge(disk, state, segment)?;
         }
-        disk.link(slot, file)?;
         state.next_file = file + 1;
         state.expect(spans.iter().map(|span| span.segment.0));
         state.space.add(file, spans);
@@ -168,6 +168,7 @@ impl SharedFiles {
             spans: spans.to_vec(),
         };
         disk.put(Name::Table(file), &table.encode())?;
+        disk.link(slot, file)?;
         Ok(true)
     }
 

@@ -69,7 +69,7 @@ pub(super) struct Space {
     files: BTreeMap<u64, File>,
     /// The live bytes of the files before this one are not counted yet.
     uncounted_below: u64,
-    /// Files with a span that cannot be read, or whose segment or map is lost. They wait for a repair.
+    /// Files with a span that cannot be read, or whose table, segment or map is lost. They wait for a repair.
     damaged: BTreeSet<u64>,
     wasteful_since: Option<Nanos>,
     emptying: Option<Emptying>,
@@ -153,6 +153,7 @@ impl SharedFiles {
             size: space.files.values().filter_map(|file| file.size).sum(),
             live_size: space.files.values().map(File::used_size).sum(),
             copied_size: space.copied_size,
+            damaged_count: space.damaged.len() as u64,
         }
     }
 
@@ -250,7 +251,8 @@ impl SharedFiles {
         Ok(segments)
     }
 
-    /// A segment stops needing a span only on evidence: a lost map or a missing directory is none.
+    /// A segment stops needing a span only on evidence: a lost map or a missing directory is none, and neither
+    /// is a rebuild that has not found all blocks.
     fn need<D: ReadDisk>(
         &self,
         disk: &D,
@@ -263,7 +265,7 @@ impl SharedFiles {
         }
         let (list, _) = self.resolve(disk, segment)?;
         Ok(match list.spans.into_iter().find(|it| it.file == file) {
-            None if file < list.next_file => Need::No,
+            None if file < list.next_file && disk.size(Name::Lost(segment))?.is_none() => Need::No,
             Some(span) if disk.size(Name::Segment(segment))?.is_some() => Need::Yes(span),
             _ => Need::Unknown,
         })
@@ -272,20 +274,20 @@ impl SharedFiles {
     /// The spans that segments need of a file; `None` if that is unknown. Also corrects the estimate.
     fn live_spans<D: ReadDisk>(&self, disk: &D, file: u64) -> Result<Option<Vec<Span>>, D::Error> {
         let table = read_list(disk, Name::Table(file))?;
-        let segments = match &table {
-            Some(table) => table.spans.iter().map(|span| span.segment).collect(),
-            None => self.all_segments(disk)?,
-        };
+        if table.is_none() && disk.size(Name::Shared(file))?.is_some() {
+            lock(&self.state).space.damaged.insert(file);
+            return Ok(None);
+        }
         let mut spans = Vec::new();
-        for segment in segments {
+        for listed in table.unwrap_or_default().spans {
             let state = &mut *lock(&self.state);
-            match self.need(disk, state, segment, file)? {
+            match self.need(disk, state, listed.segment, file)? {
                 Need::Yes(span) => spans.push(span),
-                Need::Unknown if table.is_some() => {
+                Need::No => {}
+                Need::Unknown => {
                     state.space.damaged.insert(file);
                     return Ok(None);
                 }
-                Need::No | Need::Unknown => {}
             }
         }
         let state = &mut *lock(&self.state);
@@ -308,7 +310,6 @@ impl SharedFiles {
         state: &mut State,
         file: u64,
     ) -> Result<(), D::Error> {
-        // A file without its table would be searched for in all maps.
         disk.delete(Name::Shared(file))?;
         disk.delete(Name::Table(file))?;
         state.space.files.remove(&file);

@@ -23,7 +23,7 @@ pub(super) const MAP_SUFFIX: &str = ".map";
 const NEW_MAP: &str = ".map.new";
 
 /// Suffix of a corrupt segment that is kept because it may hold the only copy of some records.
-const LOST: &str = ".lost";
+pub(super) const LOST: &str = ".lost";
 
 /// Suffix of that segment's journal file, if it is linked.
 const LOST_LINK: &str = ".lost.journal";

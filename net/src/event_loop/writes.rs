@@ -175,12 +175,9 @@ impl EventLoop {
     /// Advances the background work on shared files.
     pub(super) fn maintain_shared_files(&mut self, now: Nanos) {
         let pace = || self.shard.pace_write(u64::MAX, false);
-        if let Some((error, usage)) = self.files.shared.advance(now, pace) {
+        if let Some((warning, usage)) = self.files.shared.advance(now, pace) {
             self.tell(now, Event::SharedUsage(usage));
-            if let Some(error) = error {
-                let text = "the space of shared files cannot be freed";
-                self.notices.report(format!("{text}: {error}"));
-            }
+            warning.into_iter().for_each(|it| self.notices.report(it));
         }
     }
 

@@ -386,7 +386,25 @@ fn a_hundred_logs_are_written_once_and_a_trim_frees_their_full_disk() {
     });
     assert!(is_shared, "the records are copied into segments");
 
-    let shared = campaign.nodes.dirs[0].join("shared");
+    // The only copies of the records outlast a start without their tables.
+    let (shared, away) = (
+        campaign.stop(0).join("shared"),
+        campaign.home.path().join("away"),
+    );
+    std::fs::create_dir(&away).unwrap();
+    let tables = campaign.files(0, ".table");
+    for table in &tables {
+        succeed(command("mv", "").arg(table).arg(&away), "");
+    }
+    campaign.start(0);
+    std::thread::sleep(Duration::from_secs(1));
+    campaign.stop(0);
+    for table in &tables {
+        std::fs::copy(away.join(table.file_name().unwrap()), table).unwrap();
+    }
+    campaign.start(0);
+    campaign.nodes.await_health(current());
+
     campaign.disks.as_ref().unwrap()[0].fill();
     let before = allocated_size(&shared);
     // Too few for a copy to be worth it, even with space.

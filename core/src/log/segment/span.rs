@@ -93,6 +93,8 @@ pub struct Usage {
     pub live_size: u64,
     /// The bytes that this process has copied out of them.
     pub copied_size: u64,
+    /// The files that are kept because something is lost.
+    pub damaged_count: u64,
 }
 
 /// The contents of a table or a map.

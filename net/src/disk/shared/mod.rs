@@ -15,7 +15,7 @@ use ringwood_core::shared::{Found, Name, ReadDisk, SharedFiles, TABLE_COUNT, Wri
 use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags};
 
 use super::packs::{ignore_loss, io_error};
-use super::segments::{MAP_SUFFIX, numbers, relative_path};
+use super::segments::{LOST, MAP_SUFFIX, numbers, relative_path};
 use super::{
     Directory, DiskError, journal_name, log_name, make_blocking, open_directory, spare_name,
     sync_directory, sync_file, write_all,
@@ -38,6 +38,7 @@ pub fn shared_path(name: Name) -> String {
         Name::Table(file) => format!("{SHARED_DIRECTORY}/{file:012}{TABLE_SUFFIX}"),
         Name::Segment((group, number)) => relative_path(group, number, ""),
         Name::Map((group, number)) => relative_path(group, number, MAP_SUFFIX),
+        Name::Lost((group, number)) => relative_path(group, number, LOST),
     }
 }
 
@@ -203,14 +204,15 @@ impl WriteDisk for SharedWriter<'_> {
         let (spare, path) = self.open(&spare_name(slot), OFlags::WRONLY)?;
         rustix::fs::fallocate(&spare, PUNCH, JOURNAL_FILE_SIZE, SECTOR_SIZE as u64)
             .map_err(DiskError::io("punching a hole in", &path))?;
-        root.make_child(SHARED_DIRECTORY)?;
+        let shared = root.child(SHARED_DIRECTORY)?;
         let (journal, path) = self.open(&journal_name(slot), OFlags::RDONLY)?;
         sync_directory(&root.fd, &root.path)?;
         let (old, new) = (journal_name(slot), shared_path(Name::Shared(file)));
-        rustix::fs::linkat(&root.fd, old, &root.fd, &new, AtFlags::empty())
+        rustix::fs::linkat(&root.fd, old, &root.fd, new, AtFlags::empty())
             .map_err(DiskError::io("linking", &path))?;
         // Makes the link count durable.
-        sync_file(&journal, &path).inspect_err(|_| _ = root.unlink(&new))
+        sync_file(&journal, &path)?;
+        sync_directory(&shared.fd, &shared.path)
     }
 
     fn put(&mut self, name: Name, bytes: &[u8]) -> Result<(), DiskError> {

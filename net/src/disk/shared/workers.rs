@@ -19,6 +19,9 @@ const PAUSE: Nanos = Nanos::from_millis(1_000);
 /// The pause while copies yield to the journal.
 const YIELD_PAUSE: Nanos = Nanos::from_millis(4);
 
+const DAMAGE_WARNING: &str = "a shared file is kept, because it is damaged or its table, a map or a segment is lost; \
+    put missing files back, or run 'ringwood scrub'";
+
 type Step = (Result<Next, DiskError>, Usage);
 
 #[derive(Debug)]
@@ -30,7 +33,8 @@ pub(crate) struct SharedWorkers {
     /// Takes the bytes that a step may copy.
     maintainer: Worker<u64, Step>,
     is_due: bool,
-    has_failed: bool,
+    /// The last warning, which is not repeated.
+    warning: Option<String>,
     /// When the next step is due otherwise, and whether it copies.
     next: Option<(Nanos, bool)>,
 }
@@ -64,7 +68,7 @@ impl SharedWorkers {
             loading: BTreeSet::new(),
             maintainer: Worker::start("shared", 1, waker.clone(), maintain)?,
             is_due: true,
-            has_failed: false,
+            warning: None,
             next: None,
         })
     }
@@ -98,12 +102,12 @@ impl SharedWorkers {
     }
 
     /// Starts the next step if it is due. `pace` returns the bytes that may be copied now. After a step, it
-    /// returns the totals and any new error. An error costs only space, so the step is repeated.
+    /// returns the totals and any new warning. An error costs only space, so the step is repeated.
     pub(crate) fn advance(
         &mut self,
         now: Nanos,
         pace: impl FnOnce() -> Option<u64>,
-    ) -> Option<(Option<DiskError>, Usage)> {
+    ) -> Option<(Option<String>, Usage)> {
         let step = self.maintainer.take();
         if let Some((next, _)) = &step {
             self.next = match next {
@@ -127,11 +131,15 @@ impl SharedWorkers {
             }
         }
         let (next, usage) = step?;
-        let error = next.err();
-        let had_failed = std::mem::replace(&mut self.has_failed, error.is_some());
-        Some((
-            error.filter(|it| !had_failed && it.shortage().is_none()),
-            usage,
-        ))
+        let warning = match next {
+            Err(error) if error.shortage().is_some() => None,
+            Err(error) => Some(format!(
+                "the space of shared files cannot be freed: {error}"
+            )),
+            Ok(_) => (usage.damaged_count > 0).then(|| DAMAGE_WARNING.into()),
+        };
+        let is_new = warning.is_some() && warning != self.warning;
+        self.warning = warning.clone().or(self.warning.take());
+        Some((warning.filter(|_| is_new), usage))
     }
 }

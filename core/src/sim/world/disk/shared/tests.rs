@@ -299,13 +299,29 @@ fn an_overwritten_span_of_a_deleted_file_hides_no_later_span() {
 }
 
 #[test]
-fn a_file_without_its_table_is_kept_while_a_map_names_it() {
+fn a_file_is_kept_until_its_lost_table_is_back() {
     let mut model = filled();
-    model.disk.shared.remove(&Name::Table(0)).unwrap();
+    let is_table = |name: &Name, _: &mut File| matches!(name, Name::Table(_));
+    let tables = Vec::from_iter(model.disk.shared.extract_if(.., is_table));
     model.restart();
+    model.settle(0);
+    assert!(model.disk.shared_files().usage().damaged_count > 0);
+    model.disk.shared.extend(tables);
+    model.restart();
+    model.check();
+}
+
+#[test]
+fn a_file_is_kept_while_a_rebuilt_segment_lacks_blocks() {
+    let mut model = filled();
+    let (segment, (size, _)) = ((GROUPS[2], 0), model.sizes());
+    model.rebuild(segment).unwrap();
+    (model.disk.shared).insert(Name::Lost(segment), File::default());
     delete_first_segment(&mut model, GROUPS[0]);
     delete_first_segment(&mut model, GROUPS[1]);
-    model.settle(PLENTY);
-    model.check();
-    assert!(!model.disk.shared.contains_key(&Name::Shared(0)));
+    model.settle(0);
+    assert!(model.sizes().0 > size / 2);
+    delete_first_segment(&mut model, GROUPS[2]);
+    model.settle(0);
+    assert_eq!(model.sizes().0, 0);
 }
