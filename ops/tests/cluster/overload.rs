@@ -47,6 +47,9 @@ fn a_node_with_the_least_memory_slows_its_producers_and_reports_that() {
         "serve n1 --memory 600MiB",
         &format!("at least {MEMORY_MIB}MiB"),
     );
+    // No hard link reaches another file system, so the node must copy its records.
+    let elsewhere = tempfile::tempdir_in("/dev/shm").unwrap();
+    std::os::unix::fs::symlink(&elsewhere, fleet.dir("n1").join("shared")).unwrap();
     fleet.serve("n1", &format!("--memory {MEMORY_MIB}MiB --http {http}"));
     fs::write(
         cgroup.0.join("cgroup.procs"),
