@@ -126,7 +126,7 @@ impl Space {
     }
 
     /// The file to empty, if that is due, and the part of its live bytes that its dead bytes must exceed.
-    fn to_empty(&mut self, now: Nanos, free_size: u64) -> Option<(u64, u64)> {
+    fn choose_to_empty(&mut self, now: Nanos, free_size: u64) -> Option<(u64, u64)> {
         let sum = |of: fn(&File) -> u64| self.intact().map(|it| of(&it.1)).sum::<u64>();
         let dead_size = sum(File::dead_size);
         // Holes free little of small blocks.
@@ -191,7 +191,7 @@ impl SharedFiles {
         if space.emptying.is_some() {
             return self.copy_next(disk, &mut state, copy_size);
         }
-        if let Some((file, part)) = space.to_empty(now, free_size) {
+        if let Some((file, part)) = space.choose_to_empty(now, free_size) {
             drop(state);
             return self.begin_emptying(disk, file, part).map(|()| Next::Now);
         }

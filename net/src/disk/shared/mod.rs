@@ -217,8 +217,16 @@ impl WriteDisk for SharedWriter<'_> {
 
     fn put(&mut self, name: Name, bytes: &[u8]) -> Result<(), DiskError> {
         let path = shared_path(name);
-        let (directory, name) = path.split_once('/').expect("it is in a subdirectory");
-        self.directory.child(directory)?.replace_small(name, bytes)
+        let (directory, file_name) = path.split_once('/').expect("it is in a subdirectory");
+        let directory = self.directory.child(directory)?;
+        if let Name::Map(_) = name {
+            return directory.replace_small(file_name, bytes);
+        }
+        // A torn table has no shared file yet, and is deleted. Nothing would find a temporary file.
+        let (file, path) = self.open(&path, OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC)?;
+        write_all(&file, bytes, 0, &path)?;
+        sync_file(&file, &path)?;
+        sync_directory(&directory.fd, &directory.path)
     }
 
     fn write(&mut self, segment: Segment, position: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -233,9 +241,7 @@ impl WriteDisk for SharedWriter<'_> {
     fn delete(&mut self, name: Name) -> Result<(), DiskError> {
         // Open first, so that a lack of descriptors cannot prevent the sync after unlinking.
         let shared = self.directory.child(SHARED_DIRECTORY)?;
-        let path = shared_path(name);
-        self.directory.unlink(&format!("{path}.new"))?;
-        self.directory.unlink(&path)?;
+        self.directory.unlink(&shared_path(name))?;
         sync_directory(&shared.fd, &shared.path)
     }
 
