@@ -49,7 +49,15 @@ impl ClusterTarget {
         stamps: bool,
         control: &'a Control,
     ) -> Pin<Box<dyn Future<Output = io::Result<Measured>> + 'a>> {
-        Box::pin(stamp::run(self, plan, stamps, control))
+        Box::pin(async move {
+            // The clients share the thread, so their polls overlap.
+            let polled = || self.clients.iter().map(Client::polled_time).min();
+            let before = polled().unwrap_or_default();
+            let mut measured = stamp::run(self, plan, stamps, control).await?;
+            let polled = polled().unwrap_or_default() - before;
+            measured.looked = (measured.looked + polled).min(measured.cpu);
+            Ok(measured)
+        })
     }
 
     /// Fetches every node's status through the first client.

@@ -10,6 +10,7 @@ use tokio::sync::{Semaphore, oneshot};
 use super::calls::Calls;
 use super::dial::check_address;
 use super::driver::{Driver, unknown_cluster};
+use super::polling::Polling;
 use super::queue::Shared;
 use super::{Client, ConnectError, nanos};
 use crate::clock;
@@ -33,7 +34,7 @@ pub struct ClientBuilder {
     stops_on_failure: bool,
     reaches_catalog: bool,
     uses_leases: bool,
-    spins: bool,
+    polling: Polling,
     preferred: Option<NodeId>,
     tls: Option<Tls>,
     /// Set for a node's own client.
@@ -52,7 +53,7 @@ impl Default for ClientBuilder {
             stops_on_failure: false,
             reaches_catalog: false,
             uses_leases: false,
-            spins: true,
+            polling: Polling::default(),
             preferred: None,
             tls: None,
             node: None,
@@ -143,10 +144,20 @@ impl ClientBuilder {
         self
     }
 
+    /// Polls for an append's reply for up to 1 ms, instead of sleeping at once. It is off by default.
+    ///
+    /// This saves a wake-up per append, and uses up to one core while appends are in flight. Other tasks and
+    /// threads run between the polls. Use a current-thread runtime: in another, a sleeping worker may be
+    /// the one that watches the sockets.
+    pub fn busy_poll(mut self, enabled: bool) -> Self {
+        self.polling.is_enabled = enabled;
+        self
+    }
+
     /// Whether the client's task polls for the replies of a polled node in this process. By default it does.
     #[doc(hidden)]
     pub fn spins(mut self, enabled: bool) -> Self {
-        self.spins = enabled;
+        self.polling.ignores_shard = !enabled;
         self
     }
 
@@ -235,7 +246,7 @@ impl ClientBuilder {
         let shared = Arc::new(shared);
         let (ready, reached) = oneshot::channel();
         let client = Client::new(Arc::clone(&shared));
-        tokio::spawn(Driver::new(core, shared, ready, self.spins, self.node));
+        tokio::spawn(Driver::new(core, shared, ready, self.polling, self.node));
         match tokio::time::timeout(self.request_timeout, reached).await {
             Ok(Ok(result)) => result.map(|()| client),
             // The driver ended with its runtime, or the request timeout expired.

@@ -27,6 +27,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::error::{ConnectError, Failed};
 use super::link::{Link, Read};
 use super::pending::SharedOutcome;
+use super::polling::Polling;
 use super::queue::{Command, LogQueue, Shared};
 use crate::clock;
 use crate::security::freshness::Freshness;
@@ -81,9 +82,9 @@ pub(super) struct Driver {
     has_settled: bool,
     /// The previous pass yielded to other tasks.
     has_yielded: bool,
-    /// Whether the task may poll for a polled shard's replies, and when it last submitted a batch.
-    spins: bool,
-    submitted_at: Nanos,
+    polling: Polling,
+    /// When the previous pass began, if it found no work and yielded the core.
+    idle_at: Option<Nanos>,
     /// The node whose own client this is.
     node: Option<Arc<Freshness>>,
     sleep: Pin<Box<Sleep>>,
@@ -101,7 +102,7 @@ impl Driver {
         mut core: Core,
         shared: Arc<Shared>,
         ready: oneshot::Sender<Result<(), ConnectError>>,
-        spins: bool,
+        polling: Polling,
         node: Option<Arc<Freshness>>,
     ) -> Self {
         if node.is_some() {
@@ -119,9 +120,9 @@ impl Driver {
             fresh: false,
             has_settled: false,
             has_yielded: false,
-            spins,
+            polling,
             node,
-            submitted_at: Nanos(0),
+            idle_at: None,
             sleep: Box::pin(sleep_until(Instant::now())),
             asleep_until: None,
             ready: Some(ready),
@@ -245,6 +246,7 @@ impl Driver {
                         cost,
                     },
                 );
+                self.polling.batch_count += 1;
                 self.core.submit(
                     *now.get_or_insert_with(clock::now),
                     queue.group,
@@ -260,7 +262,7 @@ impl Driver {
             true
         });
         self.queues = queues;
-        self.submitted_at = now.unwrap_or(self.submitted_at);
+        self.polling.submitted_at = now.unwrap_or(self.polling.submitted_at);
         now.is_some()
     }
 
@@ -358,6 +360,7 @@ impl Driver {
                     {
                         self.shared.on_settled(cost);
                         self.has_settled = true;
+                        self.polling.batch_count -= 1;
                         if let Some(error) = error {
                             shared_outcome.error.get_or_init(|| *error);
                         }
@@ -446,16 +449,21 @@ impl Driver {
         false
     }
 
-    /// Whether to poll again at once. While appends wait for a polled shard in this process, the task polls for
-    /// as long as that shard does, which saves the system calls of a sleep.
-    fn should_spin(&self) -> bool {
-        let linger = self.links.values().map(Link::linger).max();
-        linger.is_some_and(|linger| {
-            self.spins
-                && linger > Nanos(0)
-                && clock::now().since(self.submitted_at) < linger
-                && (self.waiters.values()).any(|it| matches!(it, Waiter::Batch { .. }))
-        })
+    /// Ends a poll. While a reply is due, it arranges the next one.
+    fn pause(&mut self, now: Nanos, has_worked: bool, cx: &mut Context<'_>) {
+        let idle_at = self.idle_at.take();
+        if !self.polling.yields(now) {
+            return;
+        }
+        // After work, the tasks that it has woken come before other threads.
+        if !has_worked {
+            let span = idle_at.map_or(0, |at| now.since(at).0);
+            self.shared.polled_ns.fetch_add(span, Ordering::Relaxed);
+            self.idle_at = Some(now);
+            std::thread::yield_now();
+        }
+        // Unlike a wake-up, this lets the runtime poll its sockets first.
+        let _ = pin!(tokio::task::yield_now()).poll(cx);
     }
 
     /// Whether the task can end.
@@ -477,7 +485,7 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
-        for _ in 0..PASS_COUNT {
+        for pass in 0..PASS_COUNT {
             this.receive(cx);
             let mut busy = this.read(cx);
             if this.poll_deadline(cx) {
@@ -497,7 +505,10 @@ impl Future for Driver {
             if this.is_over(cx) {
                 return Poll::Ready(());
             }
-            if !busy && !this.should_spin() {
+            let linger = this.links.values().map(Link::linger).max();
+            let now = clock::now();
+            if !busy && !this.polling.follows_shard(now, linger.unwrap_or_default()) {
+                this.pause(now, pass > 0, cx);
                 return Poll::Pending;
             }
         }

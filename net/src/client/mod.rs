@@ -24,6 +24,7 @@ pub(crate) mod local;
 pub mod log;
 pub(crate) mod loopback;
 mod pending;
+mod polling;
 mod queue;
 mod read;
 pub(crate) mod reply;
@@ -33,6 +34,7 @@ mod tests;
 mod transaction;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -162,6 +164,13 @@ impl Client {
     #[must_use]
     pub fn tls(&self) -> Option<crate::security::Tls> {
         self.shared().calls.tls.clone()
+    }
+
+    /// How long the client has [polled](ClientBuilder::busy_poll) without finding work.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn polled_time(&self) -> Duration {
+        Duration::from_nanos(self.shared().polled_ns.load(Ordering::Relaxed))
     }
 
     // ---- writing

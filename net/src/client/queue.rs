@@ -253,6 +253,7 @@ pub(super) struct Shared {
     pub(super) revision: watch::Sender<u64>,
     /// The connections that have ended. Their nodes may have restarted.
     pub(super) closed_count: AtomicU64,
+    pub(super) polled_ns: AtomicU64,
     inbox: Mutex<Inbox>,
     logs: RwLock<HashMap<String, Arc<LogQueue>>>,
     cluster: RwLock<Arc<Cluster>>,
@@ -275,6 +276,7 @@ impl Shared {
             keeper: Keeper::default(),
             revision: watch::Sender::default(),
             closed_count: AtomicU64::new(0),
+            polled_ns: AtomicU64::new(0),
             inbox: Mutex::default(),
             logs: RwLock::default(),
             settings: Mutex::default(),

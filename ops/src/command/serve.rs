@@ -191,7 +191,7 @@ fn parse_cpus(text: &str) -> Result<CpuList, String> {
     Ok(ranges.into_iter().flatten().collect())
 }
 
-fn parse_spin(text: &str) -> Result<SpinMode, String> {
+pub(super) fn parse_spin(text: &str) -> Result<SpinMode, String> {
     match text.to_ascii_lowercase().as_str() {
         "adaptive" => Ok(SpinMode::default()),
         "never" => Ok(SpinMode::Never),

@@ -254,6 +254,27 @@ async fn enqueue_waits_while_the_queue_is_full() {
 }
 
 #[tokio::test]
+async fn a_client_polls_only_if_asked_and_only_while_a_reply_is_due() {
+    for polls in [false, true] {
+        let cluster = Cluster::start(&[Behaviour::Mute]).await;
+        let builder = Client::builder().endpoints([cluster.endpoint(0)]);
+        let client = builder.busy_poll(polls).connect().await.unwrap();
+        // On a busy machine, one yield can outlast the polling.
+        for sequence in 0..if polls { 5_000 } else { 5 } {
+            if client.polled_time().is_zero() {
+                let batch = Batch::new(["a"]).sequenced(1, 0, sequence);
+                drop(client.enqueue_batch("log-0", batch).await);
+                tokio::task::yield_now().await;
+                tokio::time::sleep(ms(2)).await;
+            }
+        }
+        tokio::time::sleep(ms(20)).await;
+        assert_eq!(client.polled_time() > ms(0), polls);
+        assert!(client.polled_time() <= ms(1));
+    }
+}
+
+#[tokio::test]
 async fn status_reports_every_node_including_silent_ones() {
     let behaviours = [Behaviour::Leads, Behaviour::Follows(1), Behaviour::Mute];
     let cluster = Cluster::start(&behaviours).await;

@@ -30,6 +30,12 @@ pub async fn open_for_append(global: &Global) -> Result<Client, Failure> {
     builder.connect().await.map_err(connect_failure)
 }
 
+/// As `open`, optionally with a client that polls for replies.
+pub async fn open_for_load(global: &Global, polls: bool) -> Result<Client, Failure> {
+    let builder = builder(global)?.busy_poll(polls);
+    builder.connect().await.map_err(connect_failure)
+}
+
 /// As `open`, optionally with lease reads.
 pub async fn open_for_read(global: &Global, uses_leases: bool) -> Result<Client, Failure> {
     let builder = builder(global)?.lease_reads(uses_leases);

@@ -151,6 +151,12 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TOKEN", conflicts_with = "floor")]
     fence: Option<u64>,
 
+    /// Busy-poll for replies to cut latency: adaptive, never, or always (for up to 1 ms after each
+    /// append; uses up to a full core)
+    #[arg(long, value_name = "WHEN", default_value = "adaptive", value_parser = super::serve::parse_spin)]
+    #[arg(conflicts_with_all = ["kafka", "floor"])]
+    spin: SpinMode,
+
     /// Number of concurrent readers, each reading one of the logs, 0 to 256
     #[arg(long, value_name = "N", default_value = "0")]
     #[arg(value_parser = count_in::<usize>(0..=256))]
@@ -289,6 +295,11 @@ impl Args {
         Err(Failure::new(Exit::Usage, cause).fix(fix))
     }
 
+    /// Whether the clients poll for replies. The generator then needs no more than its default.
+    fn polls(&self) -> bool {
+        self.spin == SpinMode::Always
+    }
+
     /// A closed loop ignores `rate_per_s`.
     pub(super) fn plan(&self, rate_per_s: u64, global: &Global) -> Plan {
         let batch = self.prepared.unwrap_or(1);
@@ -317,7 +328,11 @@ impl Args {
             drain: global.append_timeout() + GRACE,
             log_count: self.log.len(),
             producer_count: self.producers,
-            spin: SpinMode::default(),
+            spin: if self.polls() {
+                <_>::default()
+            } else {
+                self.spin
+            },
         }
     }
 }
@@ -340,7 +355,7 @@ pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure
         return run_floor(args.dir, global.output, environment);
     }
     let connection = match &args.kafka[..] {
-        [] => Connection::Native(connect::open(global).await?),
+        [] => Connection::Native(connect::open_for_load(global, args.polls()).await?),
         kafka => {
             target::partitions(&args.log)?;
             Connection::Kafka(brokers::open(kafka, &args.sasl, global).await?)

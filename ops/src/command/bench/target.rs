@@ -72,7 +72,7 @@ impl Target {
         }
         connect::require_logs(&clients[0], args.log.iter().map(String::as_str))?;
         while clients.len() < args.producers {
-            clients.push(connect::open(global).await?);
+            clients.push(connect::open_for_load(global, args.polls()).await?);
         }
         let clients = clients
             .iter()
