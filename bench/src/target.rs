@@ -5,6 +5,7 @@ use std::io;
 use std::pin::Pin;
 
 use bytes::Bytes;
+use ringwood_net::Log;
 use ringwood_net::client::{Client, NodeReport, Pending};
 
 use crate::control::Control;
@@ -17,14 +18,16 @@ use crate::workload::{Measured, Plan};
 #[derive(Clone, Debug)]
 pub struct ClusterTarget {
     clients: Vec<Client>,
-    logs: Vec<String>,
+    lanes: Vec<Log>,
 }
 
 impl ClusterTarget {
     /// Log `n` of a plan is `logs[n]`, and producer `n` is `clients[n]`.
     #[must_use]
     pub fn new(clients: Vec<Client>, logs: Vec<String>) -> Self {
-        Self { clients, logs }
+        let lanes = (clients.iter()).flat_map(|client| logs.iter().map(|log| client.log(log)));
+        let lanes = lanes.collect();
+        Self { clients, lanes }
     }
 
     /// Runs [`workload::run`](crate::workload::run) on this cluster. With `stamps`, records carry their send time.
@@ -70,7 +73,6 @@ impl Target for ClusterTarget {
     type Pending = Pending;
 
     async fn offer(&self, lane: usize, record: Bytes) -> Pending {
-        let (client, log) = (lane / self.logs.len(), lane % self.logs.len());
-        self.clients[client].enqueue(&self.logs[log], record).await
+        self.lanes[lane].enqueue_message(record.into()).await
     }
 }

@@ -81,6 +81,8 @@ pub struct Effects {
     list: VecDeque<(Effect, Option<Box<AppendError>>)>,
     /// The blocks of the queued `Effect::Fetched` that came through memory, by token.
     shared: VecDeque<(u64, InlineVec<Bytes>)>,
+    /// Empty lists for the payloads of `Effect::Send`.
+    pub(super) spare_payloads: Vec<Vec<Bytes>>,
 }
 
 impl Effects {
@@ -97,6 +99,7 @@ impl Effects {
 
     /// Also returns the details of an append's failure, if there are any.
     #[doc(hidden)]
+    #[inline]
     pub fn take_with_error(&mut self) -> Option<(Effect, Option<Box<AppendError>>)> {
         self.list.pop_front()
     }
@@ -111,12 +114,22 @@ impl Effects {
         blocks
     }
 
+    /// Takes back the emptied payload of an `Effect::Send`, for a later one.
+    #[doc(hidden)]
+    #[inline]
+    pub fn recycle(&mut self, payload: Vec<Bytes>) {
+        if payload.is_empty() && payload.capacity() > 0 {
+            self.spare_payloads.push(payload);
+        }
+    }
+
     pub(super) fn share(&mut self, token: u64, slices: &[Bytes]) {
         self.shared.push_back((token, slices.into()));
     }
 
     /// Whether the queue is empty.
     #[must_use]
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }

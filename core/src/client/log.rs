@@ -2,7 +2,6 @@
 //!
 //! Pending requests are sent to the leader. While the leader is unknown or silent, other nodes are probed.
 
-use super::AppendError;
 use super::direct::Direct;
 use super::effects::Effects;
 use super::produce::{Advice, Identity, Producer};
@@ -10,10 +9,11 @@ use super::requests::{AskError, Requests};
 use super::retry::{Jitter, RoleReport, Route};
 use super::rpc::{Purpose, Rpc};
 use super::session::Session;
+use super::{AppendError, earlier};
 use crate::frame::client::Fetch;
 use crate::frame::code::NotCommittedReason;
 use crate::frame::code::ReadMode;
-use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
+use crate::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId, Term};
 
 /// Nodes that one probe may dial, so that a client does not connect to all of a large cluster.
 const PROBE_DIAL_COUNT_MAX: usize = 7;
@@ -40,6 +40,7 @@ pub(super) struct Context<'a> {
 #[derive(Debug)]
 pub(super) struct Log {
     group: GroupId,
+    pub(super) shard: ShardId,
     route: Route,
     /// When the connection to the leader last made progress, as of the last `drive`.
     progress_at: Nanos,
@@ -50,12 +51,17 @@ pub(super) struct Log {
     pub(super) requests: Requests,
     /// When the client's timer for this log goes off; never later than `next_timer`.
     pub(super) armed: Option<Nanos>,
+    /// The caller has records for which there was no room.
+    pub(super) wants_room: bool,
+    /// It is in the client's `gathering`.
+    pub(super) is_gathering: bool,
 }
 
 impl Log {
-    pub(super) fn new(group: GroupId, identity: Identity) -> Self {
+    pub(super) fn new(group: GroupId, shard: ShardId, identity: Identity) -> Self {
         Self {
             group,
+            shard,
             route: Route::new(),
             progress_at: Nanos(0),
             delay: Nanos(0),
@@ -63,6 +69,8 @@ impl Log {
             requests: Requests::default(),
             direct: Direct::default(),
             armed: None,
+            wants_room: false,
+            is_gathering: false,
         }
     }
 
@@ -76,13 +84,16 @@ impl Log {
     }
 
     /// Expires old requests, sends what can be sent, and probes for the leader if necessary.
-    pub(super) fn drive(&mut self, now: Nanos, cx: &mut Context<'_>) {
-        self.expire(now, cx);
+    /// Returns when it must next be called if no input arrives.
+    pub(super) fn drive(&mut self, now: Nanos, cx: &mut Context<'_>) -> Option<Nanos> {
+        if !self.is_idle() {
+            self.expire(now, cx);
+        }
         if self.is_idle() {
             self.route.stop_probing();
-            return;
+            return None;
         }
-        let shard = cx.session.shard_of(self.group);
+        let shard = self.shard;
         let leader = self.route.leader();
         let connection = leader.and_then(|leader| cx.session.open(leader, shard));
         self.progress_at = connection
@@ -93,15 +104,19 @@ impl Log {
         if let Some(connection) = connection {
             self.producer.retarget(connection);
             self.requests.retarget(connection);
-            self.direct.abandon_attempts(|other| other != connection);
             self.producer.send(now, connection, cx.rpc, cx.effects);
-            self.direct.send(now, connection, cx.rpc, cx.effects);
+            if !self.direct.is_idle() {
+                self.direct.abandon_attempts(|other| other != connection);
+                self.direct.send(now, connection, cx.rpc, cx.effects);
+            }
         } else if let Some(leader) = leader {
             cx.session.want(now, leader, shard, cx.effects);
         }
-        let any = self.any_replicas(now, cx);
-        let requests = &mut self.requests;
-        requests.send(now, self.group, connection, &any, cx.rpc, cx.effects);
+        if !self.requests.is_empty() {
+            let any = self.any_replicas(now, cx);
+            let requests = &mut self.requests;
+            requests.send(now, self.group, connection, &any, cx.rpc, cx.effects);
+        }
         if self.requests.needs_all_nodes() {
             let nodes = cx.session.nodes().iter().map(|node| node.id);
             for node in nodes.collect::<Vec<_>>() {
@@ -110,14 +125,23 @@ impl Log {
                 }
             }
         }
-        if self.needs_probe(now, connection, cx.session) {
+        let mut next = self.silent_at();
+        if self.needs_probe(next.is_some_and(|at| at <= now), connection, cx.session) {
             self.route.start_outage(now);
             self.maybe_probe(now, connection, cx);
+            next = self.route.next_probe();
         }
+        next = earlier(next, self.producer.expires_at(cx.append_timeout));
+        next = earlier(next, self.producer.resumes_at(now));
+        next = earlier(next, self.direct.next_timer(now, cx.append_timeout));
+        earlier(next, self.requests.next_timer(now)).filter(|_| !self.is_idle())
     }
 
     fn expire(&mut self, now: Nanos, cx: &mut Context<'_>) {
         self.producer.expire(now, cx.append_timeout, cx.effects);
+        if self.direct.is_idle() && self.requests.is_empty() {
+            return;
+        }
         self.direct.expire(now, cx.append_timeout, cx.effects);
         let reason = if !cx.session.has_open() {
             AskError::Unreachable
@@ -138,7 +162,7 @@ impl Log {
         if !self.requests.wants_any() {
             return Vec::new();
         }
-        let shard = cx.session.shard_of(self.group);
+        let shard = self.shard;
         if let Some(node) = cx.session.preferred
             && !self.requests.needs_all_nodes()
         {
@@ -151,23 +175,22 @@ impl Log {
     }
 
     /// Whether to probe other nodes, to find the leader or to get any connection.
-    fn needs_probe(&self, now: Nanos, leader: Option<ConnectionId>, session: &Session) -> bool {
+    fn needs_probe(
+        &self,
+        is_silent: bool,
+        leader: Option<ConnectionId>,
+        session: &Session,
+    ) -> bool {
         if !self.needs_leader() {
             // Any replica will do; if none is there, probing dials them.
             return self.requests.wants_any() && !session.has_open();
         }
-        leader.is_none()
-            || self.route.is_refusing()
-            || self.silent_at().is_some_and(|silent| silent <= now)
+        leader.is_none() || self.route.is_refusing() || is_silent
     }
 
     fn silent_at(&self) -> Option<Nanos> {
-        let oldest = [
-            self.producer.oldest_sent(),
-            self.direct.oldest_sent(),
-            self.requests.oldest_due(),
-        ];
-        let oldest = oldest.into_iter().flatten().min()?;
+        let oldest = earlier(self.producer.oldest_sent(), self.direct.oldest_sent());
+        let oldest = earlier(oldest, self.requests.oldest_due())?;
         // A queue of many requests takes longer, above all under backpressure.
         let busy_span = BUSY_SPAN.max(Nanos(10 * self.delay.0));
         let since = self.progress_at.clamp(oldest, oldest.after(busy_span));
@@ -182,7 +205,7 @@ impl Log {
         if !self.route.is_refusing() {
             self.route.delay_probe(now.after(self.delay));
         }
-        let shard = cx.session.shard_of(self.group);
+        let shard = self.shard;
         let count = cx.session.nodes().len();
         if count == 0 {
             cx.session.dial_all(now, cx.effects);
@@ -323,36 +346,5 @@ impl Log {
             effects,
         );
         self.requests.stop(effects);
-    }
-
-    // ---- time
-
-    /// When `drive` must next be called if no input arrives.
-    pub(super) fn next_timer(
-        &self,
-        now: Nanos,
-        append_timeout: Nanos,
-        session: &Session,
-    ) -> Option<Nanos> {
-        if self.is_idle() {
-            return None;
-        }
-        let leader = self
-            .route
-            .leader()
-            .and_then(|leader| session.open(leader, session.shard_of(self.group)));
-        let probe = if self.needs_probe(now, leader, session) {
-            self.route.next_probe()
-        } else {
-            self.silent_at()
-        };
-        let timers = [
-            probe,
-            self.producer.expires_at(append_timeout),
-            self.producer.resumes_at(now),
-            self.direct.next_timer(now, append_timeout),
-            self.requests.next_timer(now),
-        ];
-        timers.into_iter().flatten().min()
     }
 }

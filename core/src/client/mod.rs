@@ -41,7 +41,8 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
 use bytes::Bytes;
 
@@ -102,8 +103,12 @@ pub struct Client {
     rpc: Rpc,
     jitter: Jitter,
     logs: IdMap<GroupId, Box<Log>>,
-    /// Each log's `armed`, in order.
-    timers: BTreeSet<(Nanos, GroupId)>,
+    /// Each log's `armed`. Replaced ones stay until they would be first.
+    timers: BinaryHeap<Reverse<(Nanos, GroupId)>>,
+    /// Logs that lacked room, and have changed since.
+    changed: VecDeque<GroupId>,
+    /// Logs that lacked room while the client was busy.
+    gathering: VecDeque<GroupId>,
     surveys: Vec<Survey>,
     stopped: bool,
     stops_on_failure: bool,
@@ -131,7 +136,9 @@ impl Client {
             rpc: Rpc::new(),
             jitter,
             logs: IdMap::default(),
-            timers: BTreeSet::new(),
+            timers: BinaryHeap::new(),
+            changed: VecDeque::new(),
+            gathering: VecDeque::new(),
             surveys: Vec::new(),
             stopped: false,
             stops_on_failure: false,
@@ -275,20 +282,46 @@ impl Client {
     #[must_use]
     pub fn has_room(&self, group: GroupId) -> bool {
         let log = self.logs.get(&group);
-        let is_busy = self.rpc.append_count() >= BUSY_APPEND_COUNT;
-        !self.stopped && log.is_none_or(|log| log.producer.has_room(is_busy))
+        !self.stopped && log.is_none_or(|log| log.producer.has_room(self.is_busy()))
+    }
+
+    fn is_busy(&self) -> bool {
+        self.rpc.append_count() >= BUSY_APPEND_COUNT
+    }
+
+    /// Like [`has_room`](Self::has_room). If not, [`next_with_room`](Self::next_with_room) names the log later.
+    #[doc(hidden)]
+    pub fn poll_room(&mut self, group: GroupId) -> bool {
+        if self.has_room(group) {
+            return true;
+        }
+        let (is_busy, log) = (self.is_busy(), self.log(group));
+        log.wants_room = true;
+        if is_busy && !std::mem::replace(&mut log.is_gathering, true) {
+            self.gathering.push_back(group);
+        }
+        false
+    }
+
+    /// A log that had no room, and may have some now.
+    #[doc(hidden)]
+    #[inline]
+    pub fn next_with_room(&mut self) -> Option<GroupId> {
+        if self.is_busy() || !self.changed.is_empty() {
+            return self.changed.pop_front();
+        }
+        let group = self.gathering.pop_front()?;
+        self.log(group).is_gathering = false;
+        Some(group)
     }
 
     /// When `step` must next be called if no input arrives.
     #[must_use]
     pub fn deadline(&self) -> Option<Nanos> {
-        let timers = [
-            self.timers.first().map(|(at, _)| *at),
-            self.session.next_timer(),
-            self.rpc.oldest_awaiting().map(|at| at.after(SILENCE_MAX)),
-            self.surveys.iter().map(Survey::deadline).min(),
-        ];
-        timers.into_iter().flatten().min()
+        let silent = self.rpc.oldest_awaiting().map(|at| at.after(SILENCE_MAX));
+        let next = earlier(silent, self.timers.peek().map(|it| it.0.0));
+        let next = earlier(next, self.session.next_timer());
+        earlier(next, self.surveys.iter().map(Survey::deadline).min())
     }
 
     /// Handles one input, then runs all timers that are due.
@@ -322,12 +355,14 @@ impl Client {
         while let Some(silent) = self.rpc.silent(now, SILENCE_MAX) {
             self.close(now, silent, LinkFault::Silent, effects);
         }
-        while let Some((at, group)) = self.timers.first().copied()
+        while let Some(Reverse((at, group))) = self.timers.peek().copied()
             && at <= now
         {
             self.drive(now, group, effects);
         }
-        self.drive_surveys(now, effects);
+        if !self.surveys.is_empty() {
+            self.drive_surveys(now, effects);
+        }
         #[cfg(test)]
         self.rpc.assert_counts();
     }
@@ -489,7 +524,7 @@ impl Client {
 
     fn log(&mut self, group: GroupId) -> &mut Log {
         let identity = self.config.identity;
-        let new = || Box::new(Log::new(group, identity));
+        let new = || Box::new(Log::new(group, self.session.shard_of(group), identity));
         self.logs.entry(group).or_insert_with(new)
     }
 
@@ -499,7 +534,10 @@ impl Client {
         let Some(log) = self.logs.get_mut(&group) else {
             return;
         };
-        log.drive(
+        if std::mem::take(&mut log.wants_room) {
+            self.changed.push_back(group);
+        }
+        let next = log.drive(
             now,
             &mut Context {
                 session: &mut self.session,
@@ -509,22 +547,24 @@ impl Client {
                 effects,
             },
         );
-        let next = log.next_timer(now, self.config.append_timeout, &self.session);
         let next = next.map(|at| at.max(now.after(TIMER_STEP)));
         // A pending timer is only ever moved earlier. Firing early is harmless, and most steps then need not
-        // update the set.
+        // update the heap.
         let keep = match (log.armed, next) {
             (Some(armed), Some(next)) => armed > now && armed <= next,
             (Some(armed), None) => armed > now,
             (None, next) => next.is_none(),
         };
         if !keep {
-            if let Some(armed) = log.armed.take() {
-                self.timers.remove(&(armed, group));
-            }
+            let was_armed = std::mem::replace(&mut log.armed, next).is_some();
             if let Some(next) = next {
-                log.armed = Some(next);
-                self.timers.insert((next, group));
+                self.timers.push(Reverse((next, group)));
+            }
+            while was_armed
+                && let Some(Reverse((at, group))) = self.timers.peek()
+                && self.logs[group].armed != Some(*at)
+            {
+                self.timers.pop();
             }
         }
     }
@@ -591,5 +631,14 @@ impl Client {
             let now = self.now;
             self.session.on_closed(now, connection, LinkFault::Stopped);
         }
+    }
+}
+
+/// The earlier of two timers, either of which may be off.
+#[inline]
+fn earlier(a: Option<Nanos>, b: Option<Nanos>) -> Option<Nanos> {
+    match (a, b) {
+        (Some(a), Some(b)) => Some(a.min(b)),
+        _ => a.or(b),
     }
 }

@@ -279,7 +279,7 @@ impl Producer {
             size += records.size();
             count += records.record_count() as usize;
 
-            parts.extend(self.queue.pop_front());
+            parts.push(self.queue.pop_front().expect("it has a front"));
         }
         assert!(size <= APPEND_PAYLOAD_SIZE_MAX && count <= APPEND_RECORD_COUNT_MAX);
         let first = Sequencing {

@@ -3,6 +3,7 @@
 //! The layout is `[size u32 LE][bytes]`, repeated. Small records are copied once into a shared buffer; a
 //! large record is sent as its own slice, without a copy.
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -178,19 +179,20 @@ impl RecordsBuilder {
 
     /// Frames a record that has passed `check_batch`, and for which there is room.
     #[doc(hidden)]
-    #[inline]
-    pub fn push_message(&mut self, message: Message) {
+    pub fn push_message(&mut self, message: impl Borrow<Message>) {
+        let message = message.borrow();
         let size = message.size();
-        if self.record_count == 0 && size <= COPY_SIZE_MAX {
-            self.open = BytesMut::with_capacity(RECORD_PREFIX_SIZE + size);
+        if size <= COPY_SIZE_MAX {
+            self.open.reserve(RECORD_PREFIX_SIZE + size);
         }
         message.encode_prefix(&mut self.open);
-        let record = message.value.unwrap_or_default();
-        if record.len() <= COPY_SIZE_MAX {
-            self.open.extend_from_slice(&record);
-        } else {
-            self.chunks.push(self.open.split().freeze());
-            self.chunks.push(record);
+        match &message.value {
+            Some(value) if value.len() > COPY_SIZE_MAX => {
+                self.chunks.push(self.open.split().freeze());
+                self.chunks.push(value.clone());
+            }
+            Some(value) => self.open.extend_from_slice(value),
+            None => {}
         }
         self.size += RECORD_PREFIX_SIZE + size;
         self.record_count += 1;
@@ -211,20 +213,44 @@ impl RecordsBuilder {
     /// If there are none.
     #[must_use]
     pub fn finish(mut self) -> Records {
+        self.take()
+    }
+
+    /// Like [`finish`](Self::finish), but leaves an empty builder.
+    #[doc(hidden)]
+    pub fn take(&mut self) -> Records {
         assert!(self.record_count > 0, "an append needs a record");
-        if !self.open.is_empty() {
-            self.chunks.push(self.open.freeze());
-        }
-        let sum: usize = self.chunks.iter().map(Bytes::len).sum();
-        assert_eq!(sum, self.size, "the chunks add up to the size");
-        let only_chunk = (self.chunks.len() == 1).then(|| self.chunks.remove(0));
-        Records {
-            chunks: self.chunks.into_vec(),
+        let last = (!self.open.is_empty()).then(|| self.open.split().freeze());
+        let (chunks, only_chunk) = match self.chunks.len() {
+            0 => (Vec::new(), last),
+            1 if last.is_none() => (Vec::new(), self.chunks.pop()),
+            _ => (
+                std::mem::take(&mut self.chunks)
+                    .into_iter()
+                    .chain(last)
+                    .collect(),
+                None,
+            ),
+        };
+        let records = Records {
+            chunks,
             only_chunk,
-            size: self.size,
-            record_count: self.record_count,
+            size: std::mem::take(&mut self.size),
+            record_count: std::mem::take(&mut self.record_count),
             fragments: None,
+        };
+        let sum: usize = records.chunks().iter().map(Bytes::len).sum();
+        assert_eq!(sum, records.size, "the chunks add up to the size");
+        records
+    }
+
+    /// Keeps the buffer of the taken records, unless they still use it. Returns the bytes kept.
+    #[doc(hidden)]
+    pub fn reclaim(&mut self) -> usize {
+        if !self.open.try_reclaim(self.open.capacity() + 1) {
+            self.open = BytesMut::new();
         }
+        self.open.capacity()
     }
 }
 

@@ -116,6 +116,9 @@ impl Client {
         effects: &mut Effects,
     ) -> Result<(), LinkFault> {
         let is_new = self.session.on_welcome(now, connection, welcome);
+        for (group, log) in &mut self.logs {
+            log.shard = self.session.shard_of(*group);
+        }
         while let Some((outdated, fault)) = self.session.take_outdated() {
             self.close(now, outdated, fault, effects);
         }

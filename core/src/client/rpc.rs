@@ -2,8 +2,7 @@
 //!
 //! Tracks the outstanding requests of each connection, and how long it has gone without replying.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::hash_map::Entry;
 
 use bytes::{Bytes, BytesMut};
 
@@ -54,18 +53,19 @@ pub(super) struct Rpc {
     scratch: BytesMut,
     next_request: u64,
     /// The connections to nodes that speak wire version 2.
-    v2: BTreeSet<ConnectionId>,
+    v2: Vec<ConnectionId>,
     /// Those to nodes that speak wire version 5.
-    v5: BTreeSet<ConnectionId>,
+    v5: Vec<ConnectionId>,
     outstanding: IdMap<RequestId, (ConnectionId, Purpose)>,
     /// How many of them are `Purpose::Append`.
     append_count: usize,
     /// The connections with outstanding requests.
-    awaiting: BTreeMap<ConnectionId, Awaiting>,
+    awaiting: Vec<Awaiting>,
 }
 
 #[derive(Debug)]
 struct Awaiting {
+    connection: ConnectionId,
     /// Since when the connection has not replied.
     since: Nanos,
     request_count: usize,
@@ -78,11 +78,11 @@ impl Rpc {
             writer: FrameWriter::new(ClusterTag::UNKNOWN),
             scratch: BytesMut::new(),
             next_request: 1,
-            v2: BTreeSet::new(),
-            v5: BTreeSet::new(),
+            v2: Vec::new(),
+            v5: Vec::new(),
             outstanding: IdMap::default(),
             append_count: 0,
-            awaiting: BTreeMap::new(),
+            awaiting: Vec::new(),
         }
     }
 
@@ -92,11 +92,15 @@ impl Rpc {
     }
 
     pub(super) fn on_v2(&mut self, connection: ConnectionId) {
-        self.v2.insert(connection);
+        if !self.v2.contains(&connection) {
+            self.v2.push(connection);
+        }
     }
 
     pub(super) fn on_v5(&mut self, connection: ConnectionId) {
-        self.v5.insert(connection);
+        if !self.v5.contains(&connection) {
+            self.v5.push(connection);
+        }
     }
 
     pub(super) fn is_v2(&self, connection: ConnectionId) -> bool {
@@ -114,15 +118,19 @@ impl Rpc {
         self.next_request += 1;
         self.outstanding.insert(request, (connection, purpose));
         self.append_count += usize::from(purpose.is_append());
-        let first = Awaiting {
-            since: now,
-            request_count: 0,
-        };
-        self.awaiting
-            .entry(connection)
-            .or_insert(first)
-            .request_count += 1;
+        match self.position(connection) {
+            Some(at) => self.awaiting[at].request_count += 1,
+            None => self.awaiting.push(Awaiting {
+                connection,
+                since: now,
+                request_count: 1,
+            }),
+        }
         request
+    }
+
+    fn position(&self, connection: ConnectionId) -> Option<usize> {
+        (self.awaiting.iter()).position(|it| it.connection == connection)
     }
 
     pub(super) fn send<B: Body>(
@@ -200,17 +208,17 @@ impl Rpc {
         connection: ConnectionId,
         request: RequestId,
     ) -> Option<Purpose> {
-        let awaiting = self.awaiting.get_mut(&connection)?;
-        let (_, purpose) = *self
-            .outstanding
-            .get(&request)
-            .filter(|it| it.0 == connection)?;
-        self.outstanding.remove(&request);
+        let at = self.position(connection)?;
+        let (_, purpose) = match self.outstanding.entry(request) {
+            Entry::Occupied(it) if it.get().0 == connection => it.remove(),
+            _ => return None,
+        };
+        let awaiting = &mut self.awaiting[at];
         self.append_count -= usize::from(purpose.is_append());
         awaiting.since = now;
         awaiting.request_count -= 1;
         if awaiting.request_count == 0 {
-            self.awaiting.remove(&connection);
+            self.awaiting.swap_remove(at);
         }
         Some(purpose)
     }
@@ -228,10 +236,13 @@ impl Rpc {
             self.append_count,
             all().filter(|it| it.1.is_append()).count()
         );
-        let mut counts = BTreeMap::new();
+        let mut counts = IdMap::<_, usize>::default();
         all().for_each(|it| *counts.entry(it.0).or_default() += 1);
-        let kept = self.awaiting.iter().map(|(id, it)| (*id, it.request_count));
-        assert!(kept.eq(counts));
+        let kept = self
+            .awaiting
+            .iter()
+            .map(|it| (it.connection, it.request_count));
+        assert_eq!(counts, kept.collect());
     }
 
     pub(super) fn unanswered_count(&self) -> usize {
@@ -240,9 +251,10 @@ impl Rpc {
 
     /// Drops the outstanding requests of a closed connection.
     pub(super) fn on_closed(&mut self, connection: ConnectionId) {
-        self.v2.remove(&connection);
-        self.v5.remove(&connection);
-        if self.awaiting.remove(&connection).is_some() {
+        self.v2.retain(|it| *it != connection);
+        self.v5.retain(|it| *it != connection);
+        if let Some(at) = self.position(connection) {
+            self.awaiting.swap_remove(at);
             let lost = self.outstanding.extract_if(|_, it| it.0 == connection);
             self.append_count -= lost.filter(|(_, it)| it.1.is_append()).count();
         }
@@ -250,19 +262,17 @@ impl Rpc {
 
     /// Since when this connection has had outstanding requests without replying.
     pub(super) fn awaiting_since(&self, connection: ConnectionId) -> Option<Nanos> {
-        self.awaiting.get(&connection).map(|it| it.since)
+        self.position(connection).map(|at| self.awaiting[at].since)
     }
 
     /// A connection that has had outstanding requests for `silence` without replying.
     pub(super) fn silent(&self, now: Nanos, silence: Nanos) -> Option<ConnectionId> {
-        let mut awaiting = self.awaiting.iter();
-        awaiting
-            .find(|(_, it)| it.since.after(silence) <= now)
-            .map(|(connection, _)| *connection)
+        let silent = (self.awaiting.iter()).filter(|it| it.since.after(silence) <= now);
+        silent.map(|it| it.connection).min()
     }
 
     /// The earliest `awaiting_since` of all connections.
     pub(super) fn oldest_awaiting(&self) -> Option<Nanos> {
-        self.awaiting.values().map(|it| it.since).min()
+        self.awaiting.iter().map(|it| it.since).min()
     }
 }

@@ -139,7 +139,7 @@ impl Sealed {
             record_count: self.record_count,
             epoch,
         };
-        let mut payload: Vec<Bytes> = Vec::with_capacity(self.parts.len() + 1);
+        let mut payload = effects.spare_payloads.pop().unwrap_or_default();
         let (mut claim, mut conditions) = (self.payload, self.conditions);
         let fragments = self.parts[0].records.fragments();
         if let Some(fragment) = fragments.get(self.step.wrapping_sub(1) as usize) {
@@ -200,8 +200,7 @@ impl Sealed {
         self.resolved = true;
         self.current = None;
         let mut before = 0;
-        // Frees the payload, too: a resolved append may stay in the window for a while.
-        for part in self.parts.drain(..) {
+        for part in &self.parts {
             let outcome = outcome.further(before);
             let count = u64::from(part.records.record_count());
             let unknown =
@@ -216,6 +215,8 @@ impl Sealed {
             );
             before += count;
         }
+        // Frees the payload: a resolved append may stay in the window for a while.
+        self.parts.clear();
     }
 }
 

@@ -1,13 +1,14 @@
 //! Fenced, conditional and atomic appends.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use ringwood_core::client::{Options, Sequencing};
 use ringwood_core::frame::v2::append::Operation;
 
-use super::queue::Content;
+use super::queue::{Content, LogQueue};
 use super::{AppendError, Client, Message, Outcome, Pending};
 
 /// Records that commit together, at adjacent offsets, or not at all. A batch holds up to 1 MiB. One with
@@ -145,7 +146,7 @@ impl Client {
         (options.conditions.operation, options.conditions.token) = (Operation::Fence, token);
         let first = self
             .shared()
-            .enqueue(self.shared().log(log), &mut [], options)
+            .submit(self.shared().log(log), Content::Messages(&mut []), options)
             .await;
         let current = PendingBatch { first, count: 0 }.await?.offset;
         if current > token {
@@ -157,11 +158,20 @@ impl Client {
 
     /// Like [`enqueue`](Self::enqueue), for a record with attributes.
     pub async fn enqueue_message(&self, log: &str, message: Message) -> Pending {
+        self.enqueue_in(self.shared().log(log), &mut [message])
+            .await
+    }
+
+    /// Queues records under this handle's token.
+    pub(super) fn enqueue_in(
+        &self,
+        queue: Option<Arc<LogQueue>>,
+        messages: &mut [Message],
+    ) -> impl Future<Output = Pending> {
         let mut options = Options::default();
         options.conditions.token = self.token;
         self.shared()
-            .enqueue(self.shared().log(log), &mut [message], options)
-            .await
+            .submit(queue, Content::Messages(messages), options)
     }
 
     /// Appends a batch and waits for its result.

@@ -4,12 +4,12 @@
 //! one pass, so their output is combined into one write per connection. Dialling, catalog calls and lease
 //! renewal run outside this task.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,13 +20,14 @@ use ringwood_core::client::{
 use ringwood_core::frame::Kind;
 use ringwood_core::frame::refusal::Refusal;
 use ringwood_core::frame::v2::{Message, Received};
-use ringwood_core::id::{ConnectionId, Nanos, Offset};
+use ringwood_core::id::{ConnectionId, GroupId, Nanos, Offset};
 use tokio::sync::oneshot;
+use tokio::task::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::error::{ConnectError, Failed};
+use super::filling::Filling;
 use super::link::{Link, Read};
-use super::pending::SharedOutcome;
 use super::polling::Polling;
 use super::queue::{Command, LogQueue, Shared};
 use crate::clock;
@@ -37,10 +38,7 @@ const PASS_COUNT: usize = 16;
 
 /// The recipient of a token's result.
 enum Waiter {
-    Batch {
-        shared_outcome: Arc<SharedOutcome>,
-        cost: usize,
-    },
+    Batch(Box<Filling>),
     Fetch(oneshot::Sender<Result<FetchedBlocks, Failed>>),
     Transfer(oneshot::Sender<Result<(), Failed>>),
     Trim(oneshot::Sender<Result<Offset, Failed>>),
@@ -51,7 +49,7 @@ impl Waiter {
     /// Whether the caller has dropped the request. Appends are completed regardless.
     fn is_gone(&mut self, cx: &mut Context<'_>) -> bool {
         match self {
-            Self::Batch { .. } => false,
+            Self::Batch(_) => false,
             Self::Fetch(answer) => is_dropped(answer, cx),
             Self::Transfer(answer) => is_dropped(answer, cx),
             Self::Trim(answer) => is_dropped(answer, cx),
@@ -71,11 +69,17 @@ pub(super) struct Driver {
     core: Core,
     effects: Effects,
     shared: Arc<Shared>,
-    links: BTreeMap<ConnectionId, Link>,
+    links: IdMap<ConnectionId, Link>,
     waiters: IdMap<u64, Waiter>,
     next_token: u64,
     /// Logs with batches that have not been submitted to `core` yet.
     queues: Vec<Arc<LogQueue>>,
+    /// More of them, which wait until `core` names them as having room.
+    blocked: IdMap<GroupId, Arc<LogQueue>>,
+    /// Batches whose queue space is about to be released.
+    settled: VecDeque<Box<Filling>>,
+    /// Work is left for which nothing will wake the task.
+    needs_pass: bool,
     /// Logs were added to `queues` since the last `should_yield`.
     fresh: bool,
     /// Batches got their outcome since the last `should_yield`.
@@ -113,10 +117,13 @@ impl Driver {
             core,
             effects: Effects::new(),
             shared,
-            links: BTreeMap::new(),
+            links: IdMap::default(),
             waiters: IdMap::default(),
             next_token: 0,
             queues: Vec::new(),
+            blocked: IdMap::default(),
+            settled: VecDeque::new(),
+            needs_pass: false,
             fresh: false,
             has_settled: false,
             has_yielded: false,
@@ -138,10 +145,10 @@ impl Driver {
     // ---- from the handles
 
     fn receive(&mut self, cx: &Context<'_>) {
-        let inbox = self.shared.receive(cx.waker());
-        self.fresh |= !inbox.queues.is_empty();
-        self.queues.extend(inbox.queues);
-        for command in inbox.commands {
+        let count = self.queues.len();
+        let commands = self.shared.receive(cx.waker(), &mut self.queues);
+        self.fresh |= self.queues.len() > count;
+        for command in commands {
             let token = self.token();
             let (waiter, input) = match command {
                 Command::Fetch {
@@ -216,7 +223,7 @@ impl Driver {
     /// the new records should join their batches, and not wait for the next replies.
     fn should_yield(&mut self, cx: &mut Context<'_>) -> bool {
         let expects_more = self.fresh && !self.waiters.is_empty();
-        let expects_answers = self.has_settled && self.queues.len() > 1;
+        let expects_answers = self.has_settled && self.queues.len() + self.blocked.len() > 1;
         (self.fresh, self.has_settled) = (false, false);
         self.has_yielded = !self.has_yielded && (expects_more || expects_answers);
         if self.has_yielded && expects_answers {
@@ -228,71 +235,73 @@ impl Driver {
         self.has_yielded
     }
 
-    /// Submits batches for the logs whose window has room. Returns whether there were any.
-    fn feed(&mut self) -> bool {
-        let mut now = None;
-        let mut queues = std::mem::take(&mut self.queues);
-        queues.retain(|queue| {
-            while self.core.has_room(queue.group) {
-                let Some((batch, is_last)) = queue.take() else {
-                    return false;
-                };
-                let token = self.token();
-                let (shared_outcome, cost) = (batch.shared_outcome, batch.cost);
-                self.waiters.insert(
-                    token,
-                    Waiter::Batch {
-                        shared_outcome,
-                        cost,
-                    },
-                );
-                self.polling.batch_count += 1;
-                self.core.submit(
-                    *now.get_or_insert_with(clock::now),
-                    queue.group,
-                    (token, batch.since, batch.until),
-                    batch.records,
-                    batch.options,
-                    &mut self.effects,
-                );
-                if is_last {
-                    return false;
-                }
+    /// Submits batches for the logs whose window has room.
+    fn feed(&mut self, now: Nanos) {
+        if !self.queues.is_empty() {
+            let mut queues = std::mem::take(&mut self.queues);
+            queues.drain(..).for_each(|queue| self.feed_log(now, queue));
+            queues.append(&mut self.queues);
+            self.queues = queues;
+        }
+        while let Some(group) = self.core.next_with_room() {
+            if let Some(queue) = self.blocked.remove(&group) {
+                self.feed_log(now, queue);
             }
-            true
-        });
-        self.queues = queues;
-        self.polling.submitted_at = now.unwrap_or(self.polling.submitted_at);
-        now.is_some()
+        }
+    }
+
+    fn feed_log(&mut self, now: Nanos, queue: Arc<LogQueue>) {
+        let group = queue.group;
+        while self.core.poll_room(group) {
+            let Some((mut batch, is_last)) = queue.take() else {
+                return;
+            };
+            let (token, records) = (self.token(), batch.take_records());
+            let (times, effects) = ((token, batch.since, batch.until), &mut self.effects);
+            (self.core).submit(now, group, times, records, batch.options, effects);
+            self.waiters.insert(token, Waiter::Batch(batch));
+            self.polling.batch_count += 1;
+            self.polling.submitted_at = now;
+            if is_last {
+                return;
+            }
+        }
+        // A log that left the cluster's list and came back has two queues.
+        self.queues.extend(self.blocked.insert(group, queue));
     }
 
     // ---- from the sockets
 
-    /// Polls every connection for input. Returns whether there was any.
-    fn read(&mut self, cx: &mut Context<'_>) -> bool {
+    /// Polls the connections for input. Returns whether there was any.
+    fn read(&mut self, now: Nanos, cx: &mut Context<'_>) -> bool {
         let mut any = false;
         let (core, effects) = (&mut self.core, &mut self.effects);
         self.links.retain(|connection, link| {
+            if !link.may_have_input() {
+                return true;
+            }
             let connection = *connection;
             let fault = match link.poll_read(cx) {
                 Read::Nothing => return true,
                 Read::Opened => {
-                    core.step(clock::now(), Input::Connected { connection }, effects);
+                    core.step(now, Input::Connected { connection }, effects);
                     None
                 }
                 Read::Bytes => {
                     let refusal =
-                        take_frames(connection, link, core, self.node.as_deref(), effects).err();
+                        take_frames(now, connection, link, core, self.node.as_deref(), effects)
+                            .err();
                     refusal.map(LinkFault::Garbled)
                 }
                 Read::Ended(fault) => Some(fault),
             };
             any = true;
+            self.needs_pass |= link.may_have_input();
             let is_valid = fault.is_none();
             if let Some(fault) = fault {
                 self.shared.closed_count.fetch_add(1, Ordering::Relaxed);
                 let closed = Input::Closed { connection, fault };
-                core.step(clock::now(), closed, effects);
+                core.step(now, closed, effects);
             }
             is_valid
         });
@@ -303,11 +312,14 @@ impl Driver {
     fn write(&mut self, cx: &mut Context<'_>) {
         let mut broken = Vec::new();
         for (connection, link) in &mut self.links {
-            if let Err(fault) = link.poll_write(cx) {
+            if link.has_output
+                && let Err(fault) = link.poll_write(cx)
+            {
                 broken.push((*connection, fault));
             }
         }
         for (connection, fault) in broken {
+            self.needs_pass = true;
             self.links.remove(&connection);
             self.shared.closed_count.fetch_add(1, Ordering::Relaxed);
             self.step(Input::Closed { connection, fault });
@@ -316,9 +328,8 @@ impl Driver {
 
     // ---- effects
 
-    /// Performs the queued effects. Returns whether there were any.
-    fn perform(&mut self) -> bool {
-        let any = !self.effects.is_empty();
+    /// Performs the queued effects.
+    fn perform(&mut self, task: &Waker) {
         while let Some((effect, error)) = self.effects.take_with_error() {
             let failed = |cause| match error.as_deref() {
                 Some(ringwood_core::client::AppendError::Denied) => Failed::Denied,
@@ -334,18 +345,21 @@ impl Driver {
                         address,
                         self.core.tag_policy(),
                         self.shared.calls.tls.clone(),
+                        task.clone(),
                     );
                     self.links.insert(connection, link);
+                    self.needs_pass = true;
                 }
                 Effect::Send {
                     connection,
                     head,
-                    payload,
+                    mut payload,
                 } => {
                     // A missing link has broken; `core` is told through `Input::Closed`.
                     if let Some(link) = self.links.get_mut(&connection) {
-                        link.push(head, payload);
+                        link.push(head, payload.drain(..));
                     }
+                    self.effects.recycle(payload);
                 }
                 Effect::Close { connection } => {
                     self.shared.closed_count.fetch_add(1, Ordering::Relaxed);
@@ -353,18 +367,14 @@ impl Driver {
                 }
                 Effect::Welcomed => self.on_welcomed(),
                 Effect::Appended { token, outcome } => {
-                    if let Some(Waiter::Batch {
-                        shared_outcome,
-                        cost,
-                    }) = self.waiters.remove(&token)
-                    {
-                        self.shared.on_settled(cost);
+                    if let Some(Waiter::Batch(batch)) = self.waiters.remove(&token) {
                         self.has_settled = true;
                         self.polling.batch_count -= 1;
                         if let Some(error) = error {
-                            shared_outcome.error.get_or_init(|| *error);
+                            batch.shared_outcome.error.get_or_init(|| *error);
                         }
-                        shared_outcome.settle(outcome);
+                        batch.shared_outcome.settle(outcome);
+                        self.settled.push_back(batch);
                     }
                 }
                 // A send fails only if the caller has dropped the request.
@@ -392,7 +402,9 @@ impl Driver {
                 }
             }
         }
-        any
+        if !self.settled.is_empty() {
+            self.shared.on_settled(&mut self.settled);
+        }
     }
 
     fn on_welcomed(&mut self) {
@@ -427,24 +439,20 @@ impl Driver {
     // ---- time
 
     /// Returns whether `core`'s deadline has passed. If not, arranges a wake-up for it.
-    fn poll_deadline(&mut self, cx: &mut Context<'_>) -> bool {
+    fn poll_deadline(&mut self, now: Nanos, cx: &mut Context<'_>) -> bool {
         let Some(deadline) = self.core.deadline() else {
             return false;
         };
-        let now = clock::now();
         if deadline <= now {
             return true;
         }
-        if self.asleep_until != Some(deadline) {
+        // The timer is only moved earlier, because firing early costs less than moving it for each append.
+        if self.sleep.is_elapsed() || self.asleep_until.is_none_or(|at| deadline < at) {
             let span = Duration::from_nanos(deadline.since(now).0);
             self.sleep.as_mut().reset(Instant::now() + span);
             self.asleep_until = Some(deadline);
-        }
-        let woken = self.sleep.as_mut().poll(cx).is_ready();
-        if woken {
-            // Tokio's clock differs slightly from ours, so sleep again for the remainder.
-            self.asleep_until = None;
-            cx.waker().wake_by_ref();
+            // This is the timer's only poll, so it must not be skipped for lack of budget.
+            self.needs_pass |= pin!(unconstrained(&mut self.sleep)).poll(cx).is_ready();
         }
         false
     }
@@ -476,7 +484,10 @@ impl Driver {
             return true;
         }
         let mut waiters = self.waiters.values_mut();
-        self.closing && self.queues.is_empty() && waiters.all(|waiter| waiter.is_gone(cx))
+        self.closing
+            && self.queues.is_empty()
+            && self.blocked.is_empty()
+            && waiters.all(|waiter| waiter.is_gone(cx))
     }
 }
 
@@ -485,30 +496,44 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
-        for pass in 0..PASS_COUNT {
+        let mut has_worked = false;
+        for _ in 0..PASS_COUNT {
+            this.needs_pass = false;
             this.receive(cx);
-            let mut busy = this.read(cx);
-            if this.poll_deadline(cx) {
-                this.step(Input::Tick);
-                busy = true;
+            let mut now = clock::now();
+            let has_read = this.read(now, cx);
+            has_worked |= has_read || this.fresh;
+            if !this.effects.is_empty() {
+                this.perform(cx.waker());
             }
-            busy |= this.perform();
             if this.should_yield(cx) {
+                this.idle_at = None;
                 this.write(cx);
                 return Poll::Pending;
             }
-            busy |= this.feed();
-            busy |= this.perform();
+            if has_read && this.queues.len() + this.blocked.len() > 0 {
+                now = clock::now();
+            }
+            this.feed(now);
+            if !this.effects.is_empty() {
+                this.perform(cx.waker());
+            }
             this.write(cx);
-            busy |= this.perform();
+            if this.poll_deadline(now, cx) {
+                this.step(Input::Tick);
+                this.needs_pass = true;
+            }
             this.check_reachable();
             if this.is_over(cx) {
                 return Poll::Ready(());
             }
-            let linger = this.links.values().map(Link::linger).max();
-            let now = clock::now();
-            if !busy && !this.polling.follows_shard(now, linger.unwrap_or_default()) {
-                this.pause(now, pass > 0, cx);
+            let linger = || this.links.values().map(Link::linger).max();
+            if !this.needs_pass
+                && !this
+                    .polling
+                    .follows_shard(now, linger().unwrap_or_default())
+            {
+                this.pause(now, has_worked, cx);
                 return Poll::Pending;
             }
         }
@@ -522,30 +547,31 @@ impl Drop for Driver {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             self.step(Input::Stop);
-            self.perform();
+            self.perform(Waker::noop());
         }
         for waiter in std::mem::take(&mut self.waiters).into_values() {
-            if let Waiter::Batch { shared_outcome, .. } = waiter {
-                shared_outcome.settle(Outcome::Unknown);
+            if let Waiter::Batch(batch) = waiter {
+                batch.shared_outcome.settle(Outcome::Unknown);
             }
         }
         self.shared.end();
         // The queue of a deleted log is known only here.
         self.queues
             .iter()
+            .chain(self.blocked.values())
             .for_each(|queue| super::queue::refuse_all(queue));
     }
 }
 
 /// Passes all complete frames to `core`.
 fn take_frames(
+    now: Nanos,
     connection: ConnectionId,
     link: &mut Link,
     core: &mut Core,
     node: Option<&Freshness>,
     effects: &mut Effects,
 ) -> Result<(), Refusal> {
-    let now = clock::now();
     loop {
         while let Some(received) = link.assembler.next_any()? {
             // The node may pass these records on to a user.

@@ -6,7 +6,9 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -14,7 +16,7 @@ use ringwood_core::client::LinkFault;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::v2::batch::Packer;
 use ringwood_core::id::Nanos;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWrite};
 
 use super::dial::{self, Greeted};
 use super::stream::Stream;
@@ -46,9 +48,26 @@ enum Stage {
     Open(Stream),
 }
 
+/// Wakes the task for one socket's input, so that it need not poll the others.
+struct Readable {
+    is_set: AtomicBool,
+    task: Waker,
+}
+
+impl Wake for Readable {
+    fn wake(self: Arc<Self>) {
+        self.is_set.store(true, Ordering::Release);
+        self.task.wake_by_ref();
+    }
+}
+
 /// One connection.
 pub(super) struct Link {
     stage: Stage,
+    /// Always set, unless the stage is an open socket that holds `waker`.
+    readable: Arc<Readable>,
+    waker: Waker,
+    pub(super) has_output: bool,
     pub(super) assembler: Assembler<Bytes>,
     /// The slices from a pipe since the last complete frame.
     pub(super) piped: Vec<Bytes>,
@@ -77,8 +96,13 @@ pub(super) enum Read {
 
 impl Link {
     /// Creates a link to `host:port`. Dialling starts with the hello, and tries all addresses of the name.
-    pub(super) fn dial(address: String, policy: TagPolicy, tls: Option<Tls>) -> Self {
+    pub(super) fn dial(address: String, policy: TagPolicy, tls: Option<Tls>, task: Waker) -> Self {
+        let is_set = AtomicBool::new(true);
+        let readable = Arc::new(Readable { is_set, task });
         Self {
+            waker: Arc::clone(&readable).into(),
+            readable,
+            has_output: false,
             stage: Stage::New {
                 address,
                 policy,
@@ -97,7 +121,8 @@ impl Link {
     }
 
     /// Queues a frame.
-    pub(super) fn push(&mut self, head: Bytes, payload: Vec<Bytes>) {
+    pub(super) fn push(&mut self, head: Bytes, payload: impl Iterator<Item = Bytes>) {
+        self.has_output = true;
         let queue = match self.tls {
             Some(_) => &mut self.unencrypted,
             None => &mut self.unsent,
@@ -106,6 +131,11 @@ impl Link {
             Some(packer) => packer.push(head, payload, queue),
             None => queue.extend(std::iter::once(head).chain(payload)),
         }
+    }
+
+    /// If not, the task is woken when there is input.
+    pub(super) fn may_have_input(&self) -> bool {
+        self.readable.is_set.load(Ordering::Acquire)
     }
 
     /// Advances the dial, or reads from the socket.
@@ -156,10 +186,15 @@ impl Link {
         if self.read.capacity() < READ_SIZE_MIN {
             self.read = BytesMut::with_capacity(READ_SIZE);
         }
+        self.readable.is_set.swap(false, Ordering::AcqRel);
+        let cx = &mut Context::from_waker(&self.waker);
         // Unlike `try_read_buf`, this clears the readiness after a short read, which saves a system call.
         let Poll::Ready(read) = pin!(stream.read_buf(&mut self.read)).poll(cx) else {
             return Read::Nothing;
         };
+        if stream.poll_read_ready(cx).is_ready() {
+            self.readable.is_set.store(true, Ordering::Release);
+        }
         if matches!(read, Ok(0)) {
             return self.end();
         }
@@ -216,6 +251,7 @@ impl Link {
             // Reading reports the end of a pipe.
             Stream::Pipe(pipe) => {
                 pipe.send(&mut self.unsent, cx);
+                self.has_output = !self.unsent.is_empty();
                 return Ok(());
             }
         };
@@ -234,22 +270,18 @@ impl Link {
                 let plaintext: Vec<_> = self.unencrypted.drain(..count).collect();
                 self.unsent.push_back(tls.encrypt(&plaintext));
             }
-            match stream.poll_write_ready(cx) {
-                Poll::Pending => return Ok(()),
-                Poll::Ready(Err(error)) => return Err(fault(&error)),
-                Poll::Ready(Ok(())) => {}
-            }
             let mut slices = [IoSlice::new(&[]); SLICE_COUNT];
             let count = slices.len().min(self.unsent.len());
             for (slice, bytes) in slices.iter_mut().zip(&self.unsent) {
                 *slice = IoSlice::new(bytes);
             }
-            match stream.try_write_vectored(&slices[..count]) {
-                Ok(sent) => advance(&mut self.unsent, sent),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(fault(&error)),
+            match Pin::new(&mut *stream).poll_write_vectored(cx, &slices[..count]) {
+                Poll::Ready(Ok(sent)) => advance(&mut self.unsent, sent),
+                Poll::Ready(Err(error)) => return Err(fault(&error)),
+                Poll::Pending => return Ok(()),
             }
         }
+        self.has_output = false;
         Ok(())
     }
 }

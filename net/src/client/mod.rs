@@ -18,6 +18,7 @@ mod connection;
 mod dial;
 mod driver;
 mod error;
+mod filling;
 pub mod lease;
 mod link;
 pub(crate) mod local;

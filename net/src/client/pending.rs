@@ -30,6 +30,10 @@ impl SharedOutcome {
         wakers.into_iter().for_each(Waker::wake);
     }
 
+    pub(super) fn reset(&mut self) {
+        (self.outcome, self.error) = Default::default();
+    }
+
     fn wakers(&self) -> MutexGuard<'_, InlineVec<Waker>> {
         self.wakers.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -4,14 +4,14 @@
 //! record takes a short lock and a copy into its batch. The driver is woken only when a log's queue was idle.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::task::Waker;
 
 use bytes::Bytes;
 use ringwood_core::client::{
     AGE_SPREAD_MAX, Cluster, FetchRequest, FetchedBlocks, NodeReport, Outcome, Records,
-    RecordsBuilder, SEALED_SIZE_SOFT_MAX, Wish,
+    SEALED_SIZE_SOFT_MAX, Wish,
 };
 use ringwood_core::client::{AppendError, Message, Options, check_batch};
 use ringwood_core::frame::code::NotCommittedReason;
@@ -25,8 +25,9 @@ use tokio::sync::{Semaphore, TryAcquireError, oneshot, watch};
 
 use super::calls::Calls;
 use super::error::Failed;
+use super::filling::{Filling, Spares};
 use super::lease::Keeper;
-use super::pending::{Pending, SharedOutcome};
+use super::pending::Pending;
 use crate::clock;
 use crate::threading::lock;
 
@@ -64,37 +65,10 @@ impl Content<'_> {
     }
 }
 
-/// A batch that still accepts records. They are sent together and share one outcome.
-#[derive(Debug)]
-struct Filling {
-    builder: RecordsBuilder,
-    /// In place of the builder's records.
-    large: Option<Records>,
-    options: Options,
-    count: u64,
-    cost: usize,
-    since: Nanos,
-    until: Nanos,
-    shared_outcome: Arc<SharedOutcome>,
-}
-
-/// A finished batch, ready to submit.
-#[derive(Debug)]
-pub(super) struct Batch {
-    pub(super) records: Records,
-    pub(super) options: Options,
-    /// When its first and its last record were queued.
-    pub(super) since: Nanos,
-    pub(super) until: Nanos,
-    /// Its share of the queue limit, in bytes.
-    pub(super) cost: usize,
-    pub(super) shared_outcome: Arc<SharedOutcome>,
-}
-
 #[derive(Debug, Default)]
 struct Batches {
     /// In order; records are added to the last.
-    list: VecDeque<Filling>,
+    list: VecDeque<Box<Filling>>,
     /// The driver has been notified of this queue.
     listed: bool,
     /// A record was submitted.
@@ -107,6 +81,8 @@ struct Batches {
 #[derive(Debug)]
 pub(super) struct LogQueue {
     pub(super) group: GroupId,
+    /// The log's name no longer leads here.
+    pub(super) is_retired: AtomicBool,
     batches: Mutex<Batches>,
 }
 
@@ -114,6 +90,7 @@ impl LogQueue {
     fn new(group: GroupId) -> Self {
         Self {
             group,
+            is_retired: AtomicBool::new(false),
             batches: Mutex::default(),
         }
     }
@@ -126,6 +103,7 @@ impl LogQueue {
         options: Options,
         size: usize,
         cost: usize,
+        spares: &Mutex<Spares>,
     ) -> Result<(Pending, bool), AppendError> {
         let now = clock::now();
         let mut batches = lock(&self.batches);
@@ -146,23 +124,16 @@ impl LogQueue {
                 && last.count as usize + count <= APPEND_RECORD_COUNT_MAX
                 && now.since(last.since) <= AGE_SPREAD_MAX
         };
-        if !batches.list.back().is_some_and(fits) {
-            batches.list.push_back(Filling {
-                builder: RecordsBuilder::new(),
-                large: None,
-                options,
-                count: 0,
-                cost: 0,
-                since: now,
-                until: now,
-                shared_outcome: Arc::default(),
-            });
+        if !batches.list.back().is_some_and(|last| fits(last)) {
+            let mut batch = lock(spares).take();
+            (batch.options, batch.since) = (options, now);
+            batches.list.push_back(batch);
         }
         let last = batches.list.back_mut().expect("one was just added");
         match content {
             Content::Messages(messages) => {
                 for message in messages {
-                    last.builder.push_message(std::mem::take(message));
+                    last.builder.push_message(message);
                 }
             }
             Content::Kafka(payload, count) => last.builder.push_batch(payload, count),
@@ -178,28 +149,14 @@ impl LogQueue {
         Ok((pending, must_notify))
     }
 
-    /// Removes and finishes the oldest batch. Also returns whether it was the last; the driver must then
+    /// Removes the oldest batch. Also returns whether it was the last; the driver must then
     /// forget the queue until it is notified again.
-    pub(super) fn take(&self) -> Option<(Batch, bool)> {
+    pub(super) fn take(&self) -> Option<(Box<Filling>, bool)> {
         let mut batches = lock(&self.batches);
         let filled = batches.list.pop_front();
         let is_last = batches.list.is_empty();
         batches.listed = !is_last;
-        drop(batches);
-        let filled = filled?;
-        let batch = Batch {
-            records: match filled.large {
-                Some(records) => records,
-                None if filled.count > 0 => filled.builder.finish(),
-                None => Records::NONE,
-            },
-            options: filled.options,
-            since: filled.since,
-            until: filled.until,
-            cost: filled.cost,
-            shared_outcome: filled.shared_outcome,
-        };
-        Some((batch, is_last))
+        Some((filled?, is_last))
     }
 }
 
@@ -236,9 +193,9 @@ pub(super) enum Command {
 
 /// What the driver has not seen yet.
 #[derive(Debug, Default)]
-pub(super) struct Inbox {
-    pub(super) queues: Vec<Arc<LogQueue>>,
-    pub(super) commands: Vec<Command>,
+struct Inbox {
+    queues: Vec<Arc<LogQueue>>,
+    commands: Vec<Command>,
     waker: Option<Waker>,
     /// The driver has ended.
     ended: bool,
@@ -255,6 +212,7 @@ pub(super) struct Shared {
     pub(super) closed_count: AtomicU64,
     pub(super) polled_ns: AtomicU64,
     inbox: Mutex<Inbox>,
+    spares: Mutex<Spares>,
     logs: RwLock<HashMap<String, Arc<LogQueue>>>,
     cluster: RwLock<Arc<Cluster>>,
     settings: Mutex<BTreeMap<NodeId, Settings>>,
@@ -278,6 +236,7 @@ impl Shared {
             closed_count: AtomicU64::new(0),
             polled_ns: AtomicU64::new(0),
             inbox: Mutex::default(),
+            spares: Mutex::default(),
             logs: RwLock::default(),
             settings: Mutex::default(),
             cluster: RwLock::new(Arc::new(cluster)),
@@ -295,17 +254,6 @@ impl Shared {
     // ---- the handles' side
 
     /// Queues records for one append, waiting for queue space.
-    pub(super) async fn enqueue(
-        &self,
-        queue: Option<Arc<LogQueue>>,
-        messages: &mut [Message],
-        options: Options,
-    ) -> Pending {
-        self.submit(queue, Content::Messages(messages), options)
-            .await
-    }
-
-    /// Like [`enqueue`](Self::enqueue), for any content.
     pub(super) async fn submit(
         &self,
         queue: Option<Arc<LogQueue>>,
@@ -358,7 +306,7 @@ impl Shared {
         } else {
             content
         };
-        match queue.push(content, options, size, cost) {
+        match queue.push(content, options, size, cost, &self.spares) {
             Ok((pending, must_notify)) => {
                 if must_notify {
                     self.must_notify(|inbox| inbox.queues.push(queue));
@@ -412,19 +360,12 @@ impl Shared {
 
     // ---- the driver's side
 
-    /// Takes the inbox's contents, and registers `waker` for the next arrival.
-    pub(super) fn receive(&self, waker: &Waker) -> Inbox {
+    /// Takes the inbox's queues and commands, and registers `waker` for the next arrival.
+    pub(super) fn receive(&self, waker: &Waker, queues: &mut Vec<Arc<LogQueue>>) -> Vec<Command> {
         let mut inbox = lock(&self.inbox);
-        let received = Inbox {
-            queues: std::mem::take(&mut inbox.queues),
-            commands: std::mem::take(&mut inbox.commands),
-            ..Inbox::default()
-        };
-        match &mut inbox.waker {
-            Some(known) => known.clone_from(waker),
-            None => inbox.waker = Some(waker.clone()),
-        }
-        received
+        queues.append(&mut inbox.queues);
+        inbox.waker.get_or_insert_with(|| waker.clone());
+        std::mem::take(&mut inbox.commands)
     }
 
     pub(super) fn add_catalog(&self) {
@@ -443,7 +384,10 @@ impl Shared {
             .chain([CATALOG])
             .collect();
         logs.retain(|_, queue| {
-            groups.contains(&queue.group) || self.stops_on_failure && lock(&queue.batches).is_used
+            let is_kept = groups.contains(&queue.group)
+                || self.stops_on_failure && lock(&queue.batches).is_used;
+            queue.is_retired.store(!is_kept, Ordering::Relaxed);
+            is_kept
         });
         for log in &cluster.logs {
             if !logs.contains_key(&log.name) {
@@ -455,8 +399,14 @@ impl Shared {
         *known = Arc::new(cluster.clone());
     }
 
-    /// Releases the queue space of a resolved batch.
-    pub(super) fn on_settled(&self, cost: usize) {
+    /// Releases the queue space and the memory of resolved batches.
+    pub(super) fn on_settled(&self, batches: &mut VecDeque<Box<Filling>>) {
+        let (mut cost, mut spares) = (0, lock(&self.spares));
+        while let Some(batch) = batches.pop_front() {
+            cost += batch.cost;
+            spares.put(batch);
+        }
+        drop(spares);
         self.room.add_permits(cost);
     }
 

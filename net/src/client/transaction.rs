@@ -6,6 +6,7 @@ use ringwood_core::frame::v2::append::Operation;
 use ringwood_core::id::GroupId;
 use ringwood_core::log::transactions::{OpenTransaction, Ticket};
 
+use super::queue::Content;
 use super::{AppendError, Client, PendingBatch};
 
 /// What a coordinator does to a transaction in one log.
@@ -76,7 +77,9 @@ impl Client {
         let at = cluster.logs.binary_search_by_key(&log, |it| it.group);
         let queue = at.ok().and_then(|at| shared.log(&cluster.logs[at].name));
         let queue = queue.filter(|it| it.group == log);
-        let first = shared.enqueue(queue, &mut [], options).await;
+        let first = shared
+            .submit(queue, Content::Messages(&mut []), options)
+            .await;
         PendingBatch { first, count: 0 }.await.map(drop)
     }
 }

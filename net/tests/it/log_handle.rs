@@ -91,8 +91,10 @@ async fn one_of_many_racing_clients_creates_a_log_and_all_use_it() {
     assert_eq!(offsets(&log, ..).await.unwrap().len(), 8);
 
     let other = cluster.connect().await.unwrap();
+    assert_eq!(log.append("old").await, Ok(8));
     other.delete_logs(["x"]).await.unwrap();
     assert_eq!(log.create_if_missing().await, Ok(true));
+    assert_eq!(log.append("new").await, Ok(0));
     let refused = watcher.log("no spaces").create_if_missing().await;
     assert!(matches!(refused, Err(CatalogError::Refused(it)) if it.check == Check::Invalid));
 }

@@ -83,9 +83,15 @@ fn a_busy_client_batches_records_behind_a_small_append() {
     assert!(!has_room(&harness, small));
     assert!(has_room(&harness, large) && has_room(&harness, idle));
 
-    append_to(&mut harness, 164, 100);
+    let last = append_to(&mut harness, 164, 100);
+    let named = |it: &mut Harness| [(); 2].map(|()| Some(it.client.next_with_room()?.0));
+    assert!(!harness.client.poll_room(GroupId(102)) && !harness.client.poll_room(GroupId(small)));
     harness.reply(a, &committed(first.request, 0, 1));
+    assert_eq!(named(&mut harness), [Some(small), None]);
     assert!(has_room(&harness, small) && !has_room(&harness, 102));
+    harness.reply(a, &committed(last.request, 0, 1));
+    assert_eq!(named(&mut harness)[0], Some(102), "no longer busy");
+    append_to(&mut harness, 165, 100);
     harness.close(a);
     assert!(has_room(&harness, 102), "lost appends do not count");
 }

@@ -24,13 +24,16 @@ mod record;
 
 use std::ops::RangeBounds;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 pub use self::read::{Reader, Tail};
 pub use self::record::Record;
 use super::admin::{Check, LogOptions};
-use super::{AppendError, CatalogError, Client, FetchError, PendingBatch};
+use super::queue::LogQueue;
+use super::{AppendError, CatalogError, Client, FetchError, Message, Pending, PendingBatch};
+use crate::threading::lock;
 
 /// A handle to the log of one name, cheap to clone. See the [module](self) for an example.
 ///
@@ -39,6 +42,8 @@ use super::{AppendError, CatalogError, Client, FetchError, PendingBatch};
 pub struct Log {
     client: Client,
     name: Arc<str>,
+    /// Where the name last led.
+    queue: Arc<Mutex<Option<Arc<LogQueue>>>>,
 }
 
 impl Client {
@@ -48,6 +53,7 @@ impl Client {
         Log {
             client: self.clone(),
             name: name.into(),
+            queue: Arc::default(),
         }
     }
 }
@@ -119,10 +125,28 @@ impl Log {
     /// # }
     /// ```
     pub async fn enqueue(&self, record: impl Into<Record>) -> PendingAppend {
-        let message = record.into().into_message();
-        self.discover().await;
-        let first = self.client.enqueue_message(&self.name, message).await;
+        let mut messages = [record.into().into_message()];
+        let mut queue = self.queue();
+        if queue.is_none() {
+            self.discover().await;
+            queue = self.queue();
+        }
+        let first = self.client.enqueue_in(queue, &mut messages).await;
         PendingAppend(PendingBatch { first, count: 1 })
+    }
+
+    /// Like [`Client::enqueue_message`], without looking up the name.
+    #[doc(hidden)]
+    pub async fn enqueue_message(&self, message: Message) -> Pending {
+        self.client.enqueue_in(self.queue(), &mut [message]).await
+    }
+
+    fn queue(&self) -> Option<Arc<LogQueue>> {
+        let mut queue = lock(&self.queue);
+        if (queue.as_ref()).is_none_or(|it| it.is_retired.load(Ordering::Relaxed)) {
+            *queue = self.client.shared().log(&self.name);
+        }
+        queue.clone()
     }
 
     /// Reads the records in a range of offsets, such as `5..10`, `5..` or `..`. A range without a start

@@ -9,6 +9,7 @@ use ringwood_core::limits::FETCH_SIZE_MAX;
 use thiserror::Error;
 
 use super::ReadRequest;
+use crate::client::queue::Content;
 use crate::client::{
     AppendError, Client, FetchError, PendingBatch, Receipt, Resolution, StoredMessage,
 };
@@ -167,7 +168,7 @@ impl Client {
             .ok_or(ResolveError::WrongLog)?;
         let first = self
             .shared()
-            .enqueue(Some(queue), &mut [], receipt.end_epoch())
+            .submit(Some(queue), Content::Messages(&mut []), receipt.end_epoch())
             .await;
         let end = PendingBatch { first, count: 0 }.await?.offset;
         let (mut found, mut trimmed) = (Resolution::NotCommitted, None);
