@@ -1,11 +1,13 @@
-//! Counts the instructions and allocations that an append costs a leader's shard and a follower's.
+//! Counts the instructions and allocations that an append costs a leader's shard, a follower's and the client.
 //!
-//! The program runs itself under Valgrind's callgrind. Time is simulated, so every run counts the same.
+//! The program runs itself under Valgrind's callgrind. The shards' time is simulated, so every run counts the
+//! same. The client reads the real clock, so its timers add a little on a slow machine.
 
 use std::process::Command;
 
 use ringwood_core::id::Nanos;
 
+use crate::client;
 use crate::cluster::{Cluster, FOLLOWER, LEADER};
 
 struct Load {
@@ -34,17 +36,26 @@ const LOADS: [Load; 2] = [
     },
 ];
 
+/// The numbers of logs, of appends in flight and of all appends. Only the last load forms batches.
+const CLIENT_LOADS: [(&str, (u32, usize, usize)); 3] = [
+    ("one in flight", (1, 1, 4_000)),
+    ("1,000 logs", (1_000, 64, 8_000)),
+    ("1,000 saturated logs", (1_000, 16_384, 64_000)),
+];
+
 /// Callgrind would count each byte of a string instruction.
 const TUNABLES: &str =
     "glibc.cpu.x86_rep_movsb_threshold=1000000000:glibc.cpu.x86_rep_stosb_threshold=1000000000";
 
-/// Handles the arguments `instructions`, and `counted LOAD NODE` under Valgrind. Returns false for others.
+/// Handles the arguments `instructions`, and `counted LOAD NODE` or `counted-client LOAD` under Valgrind.
+/// Returns false for others.
 pub(crate) fn run_if_asked() -> bool {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let number = |at: usize| args[at].parse::<usize>().expect("a number");
     match args.first().map(String::as_str) {
         Some("instructions") => report(),
         Some("counted") => _ = apply(&LOADS[number(1)], number(2)),
+        Some("counted-client") => _ = client::append(CLIENT_LOADS[number(1)].1),
         _ => return false,
     }
     true
@@ -60,8 +71,13 @@ fn apply(load: &Load, node: usize) -> f64 {
     cluster.nodes[node].allocation_count as f64 / (load.batch_size * load.batch_count) as f64
 }
 
-/// An append allocates nothing. Heartbeats and new buffers do, about once in five appends.
+/// An append allocates at most once in the client, and nothing in a shard. Heartbeats and new buffers do, about
+/// once in five appends.
 pub(crate) fn check_allocations() {
+    for (name, load) in CLIENT_LOADS {
+        let count = client::append(load);
+        assert!(count <= 1.0, "{name}: {count} allocations in the client");
+    }
     for node in [LEADER, FOLLOWER] {
         let count = apply(&LOADS[0], node);
         assert!(
@@ -72,29 +88,37 @@ pub(crate) fn check_allocations() {
 }
 
 fn report() {
-    let program = std::env::current_exe().expect("the program has a path");
     for (number, load) in LOADS.iter().enumerate() {
         for (role, node) in [("leader", LEADER), ("follower", FOLLOWER)] {
-            let path = program.with_extension(format!("{role}-{number}.callgrind"));
-            let status = Command::new("valgrind")
-                .args(["--quiet", "--tool=callgrind", "--compress-strings=no"])
-                .arg("--toggle-collect=*::counted_turn")
-                .arg(format!("--callgrind-out-file={}", path.display()))
-                .arg(&program)
-                .args(["counted", &number.to_string(), &node.to_string()])
-                .env("GLIBC_TUNABLES", TUNABLES)
-                .status();
-            assert!(status.expect("valgrind must be installed").success());
-            let profile = std::fs::read_to_string(&path).expect("callgrind writes a profile");
-            let append_count = (load.batch_size * load.batch_count) as f64;
-            let total = profile.lines().find_map(|it| it.strip_prefix("totals: "));
-            let total: f64 = total.and_then(|it| it.parse().ok()).expect("a total");
-            let (instructions, allocations) = (total / append_count, apply(load, node));
-            println!(
-                "{}, {role}: {instructions:.0} instructions and {allocations:.2} allocations per append; {}",
-                load.name,
-                path.display()
-            );
+            let args = format!("counted {number} {node}");
+            let count = (load.batch_size * load.batch_count) as usize;
+            profile((number, load.name), role, &args, count, apply(load, node));
         }
     }
+    for (number, (name, load)) in CLIENT_LOADS.into_iter().enumerate() {
+        let (args, allocations) = (format!("counted-client {number}"), client::append(load));
+        profile((number, name), "client", &args, load.2, allocations);
+    }
+}
+
+/// Runs the program under Valgrind, and prints the cost of each of its `count` appends.
+fn profile((number, name): (usize, &str), role: &str, args: &str, count: usize, allocations: f64) {
+    let program = std::env::current_exe().expect("the program has a path");
+    let path = program.with_extension(format!("{role}-{number}.callgrind"));
+    let status = Command::new("valgrind")
+        .args(["--quiet", "--tool=callgrind", "--compress-strings=no"])
+        .arg("--toggle-collect=*counted_turn")
+        .arg(format!("--callgrind-out-file={}", path.display()))
+        .arg(&program)
+        .args(args.split(' '))
+        .env("GLIBC_TUNABLES", TUNABLES)
+        .status();
+    assert!(status.expect("valgrind must be installed").success());
+    let profile = std::fs::read_to_string(&path).expect("callgrind writes a profile");
+    let total = profile.lines().find_map(|it| it.strip_prefix("totals: "));
+    let total: f64 = total.and_then(|it| it.parse().ok()).expect("a total");
+    let (instructions, path) = (total / count as f64, path.display());
+    println!(
+        "{name}, {role}: {instructions:.0} instructions and {allocations:.2} allocations per append; {path}"
+    );
 }

@@ -5,6 +5,7 @@
 //! `cargo bench -p ringwood-bench --bench micro -- instructions` counts instructions and allocations.
 
 mod block;
+mod client;
 mod cluster;
 mod formats;
 mod frame;
