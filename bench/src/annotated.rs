@@ -7,11 +7,12 @@ use serde::Serialize;
 
 use crate::causes::Causes;
 use crate::hiccups::Hiccups;
-use crate::histogram::Summary;
+use crate::histogram::{Estimates, Latencies, Summary, estimated};
 use crate::objective::ObjectiveReport;
 use crate::repeats::Repeats;
 use crate::report::Report;
 use crate::sweep::Sweep;
+use crate::tally::Tally;
 use crate::text::{write_heading, write_row};
 
 /// A document, with lists that have one entry per run or are empty.
@@ -30,6 +31,8 @@ pub struct Annotated<T> {
     /// Where the time went; `None` if the nodes timed too few appends.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub causes: Vec<Option<Causes>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) estimates: Vec<Estimates>,
 }
 
 impl<T> Annotated<T> {
@@ -40,6 +43,7 @@ impl<T> Annotated<T> {
             hiccups: Vec::new(),
             append_to_reader: Vec::new(),
             causes: Vec::new(),
+            estimates: Vec::new(),
         }
     }
 
@@ -50,6 +54,7 @@ impl<T> Annotated<T> {
             hiccups: self.hiccups,
             append_to_reader: self.append_to_reader,
             causes: self.causes,
+            estimates: self.estimates,
         }
     }
 
@@ -61,6 +66,25 @@ impl<T> Annotated<T> {
     }
 }
 
+impl Annotated<Report> {
+    /// Adds the rows of the readers and the hiccups, and the estimates of all rows.
+    #[doc(hidden)]
+    pub fn add_latencies(&mut self, tally: &Tally, reader: &Latencies, hiccups: Option<Hiccups>) {
+        let reader = Some(reader).filter(|it| it.count() > 0);
+        let rows = [
+            ("response", Some(tally.response.estimates())),
+            ("service", Some(tally.service.estimates())),
+            ("slip", Some(tally.slip.estimates())),
+            ("reader", reader.map(Latencies::estimates)),
+            ("hiccup", hiccups.as_ref().and_then(|it| it.estimates)),
+        ];
+        let rows = rows.map(|(name, row)| Some((name.into(), row?)));
+        self.estimates.push(rows.into_iter().flatten().collect());
+        self.append_to_reader.extend(reader.map(Latencies::summary));
+        self.hiccups.extend(hiccups);
+    }
+}
+
 impl Annotated<Vec<Report>> {
     /// Adds a run.
     pub fn push(&mut self, run: Annotated<Report>) {
@@ -68,6 +92,7 @@ impl Annotated<Vec<Report>> {
         self.hiccups.extend(run.hiccups);
         self.append_to_reader.extend(run.append_to_reader);
         self.causes.extend(run.causes);
+        self.estimates.extend(run.estimates);
     }
 
     /// Splits the list into its runs.
@@ -75,20 +100,26 @@ impl Annotated<Vec<Report>> {
         let mut hiccups = self.hiccups.into_iter();
         let mut readers = self.append_to_reader.into_iter();
         let mut causes = self.causes.into_iter();
+        let mut estimates = self.estimates.into_iter();
         self.document.into_iter().map(move |document| Annotated {
             document,
             hiccups: hiccups.next().into_iter().collect(),
             append_to_reader: readers.next().into_iter().collect(),
             causes: causes.next().into_iter().collect(),
+            estimates: estimates.next().into_iter().collect(),
         })
     }
 }
 
 impl Display for Annotated<Report> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rows = self.rows().map(|(name, _, row)| (name, row));
-        self.document
-            .write_with(f, rows, self.causes.iter().flatten().next())
+        let rows = self.rows().map(|(name, _, row)| (name, *row));
+        self.document.write_with(
+            f,
+            rows,
+            self.estimates.first(),
+            self.causes.iter().flatten().next(),
+        )
     }
 }
 
@@ -100,10 +131,11 @@ impl Series for ObjectiveReport {}
 
 impl<T: Series> Display for Annotated<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some((_, _, first)) = self.rows().next() {
-            write_heading(f, first)?;
+        if self.rows().next().is_some() {
+            write_heading(f)?;
             for (name, run, row) in self.rows() {
-                write_row(f, &format!("{name} {run}"), row)?;
+                let row = estimated(self.estimates.get(run - 1), name, *row);
+                write_row(f, &format!("{name} {run}"), &row)?;
             }
         }
         for (causes, run) in self.causes.iter().zip(1..) {
@@ -116,5 +148,30 @@ impl<T: Series> Display for Annotated<T> {
             }
         }
         self.document.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::tests::{OPEN, measured, report};
+
+    #[test]
+    fn text_marks_a_percentile_with_few_samples() {
+        let mut run = Annotated::new(report(OPEN, &measured(0)));
+        run.add_latencies(&measured(0).tally, &Latencies::default(), None);
+        let text = run.to_string();
+        assert!(!text.contains("n/a"), "{text}");
+        let line = text
+            .lines()
+            .find(|line| line.starts_with("response"))
+            .unwrap();
+        let words: Vec<_> = line.split_whitespace().collect();
+        assert_eq!(
+            words,
+            [
+                "response", "500.2", "500.2", "500.2", "~500.2", "~500.2", "500.2"
+            ]
+        );
     }
 }

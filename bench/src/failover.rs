@@ -376,7 +376,7 @@ impl fmt::Display for Spans {
         for span in [self.p50_ms, self.p90_ms, self.p99_ms, Some(self.max_ms)] {
             match span {
                 Some(span) => write!(f, "{span:>10.1}")?,
-                None => write!(f, "{:>10}", "n/a")?,
+                None => write!(f, "{:>10}", format!("~{:.1}", self.max_ms))?,
             }
         }
         Ok(())
@@ -507,10 +507,10 @@ mod tests {
             lines.any(|line| line.split_whitespace().collect::<Vec<_>>().join(" ") == words)
         };
         assert!(
-            line("kill longest gap 18.0 n/a n/a 22.5 2 trials"),
+            line("kill longest gap 18.0 ~22.5 ~22.5 22.5 2 trials"),
             "{text}"
         );
-        assert!(line("without a leader n/a n/a n/a 40.0"), "{text}");
+        assert!(line("without a leader ~40.0 ~40.0 ~40.0 40.0"), "{text}");
         assert!(line("2.5 ms added to round trips between nodes"), "{text}");
         assert!(line("up to 25 ms 1 #"), "{text}");
     }

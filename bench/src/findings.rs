@@ -15,7 +15,7 @@ use crate::comparison::Comparison;
 use crate::environment::Environment;
 use crate::floor_report::FloorReport;
 use crate::hiccups::Hiccups;
-use crate::histogram::Summary;
+use crate::histogram::{Estimates, Share, Summary};
 use crate::objective::ObjectiveReport;
 use crate::repeats::{Repeats, Spread};
 use crate::report::Report;
@@ -109,6 +109,9 @@ impl Document {
         if let Some(list) = value.get("causes") {
             annotations.causes = fields(&schema, list.clone())?;
         }
+        if let Some(list) = value.get("estimates") {
+            annotations.estimates = fields(&schema, list.clone())?;
+        }
         let document = match schema.as_str() {
             "ringwood.floor/v1" => Self::Floor(fields(&schema, value)?),
             "ringwood.bench/v1" => Self::Run(fields(&schema, value)?),
@@ -156,6 +159,7 @@ pub(crate) struct RunWithFloor<'a> {
     pub(crate) hiccups: Option<&'a Hiccups>,
     pub(crate) append_to_reader: Option<&'a Summary>,
     pub(crate) causes: Option<&'a Causes>,
+    pub(crate) estimates: Option<&'a Estimates>,
 }
 
 impl RunWithFloor<'_> {
@@ -290,6 +294,7 @@ impl Findings {
                 hiccups: annotated.hiccups.first(),
                 append_to_reader: annotated.append_to_reader.first(),
                 causes: annotated.causes.iter().flatten().next(),
+                estimates: annotated.estimates.first(),
             };
             let is_equal = |load: &&mut Load<'_>| {
                 let first = load.runs[0].run;
@@ -334,16 +339,11 @@ fn headlines_of<'a>(load: &Load<'a>) -> Vec<Headline> {
         detail,
         is_invalid: run.invalid.is_some(),
     };
-    let response = &run.response;
     let Some(floor) = floor else {
-        let p50 = format!("p50 {}", shown_us(response.p50_us));
-        let p99 = format!("p99 {}", shown_us(response.p99_us));
+        let p50 = format!("p50 {}", shown(run, Share::P50));
+        let p99 = format!("p99 {}", shown(run, Share::P99));
         return vec![match run.rate_per_s {
-            Some(_) => headline(
-                "",
-                p99,
-                format!("{p50}, p99.9 {}", shown_us(response.p999_us)),
-            ),
+            Some(_) => headline("", p99, format!("{p50}, p99.9 {}", shown(run, Share::P999))),
             None => headline(
                 "",
                 format!("{}/s", rounding::figure(run.acked_per_s)),
@@ -351,36 +351,27 @@ fn headlines_of<'a>(load: &Load<'a>) -> Vec<Headline> {
             ),
         }];
     };
-    let against = |name: &str, us, floor_us, ratio: fn(RunWithFloor<'a>) -> Option<f64>| {
-        let figure = match ratio(median_run) {
-            Some(ratio) => format!("{ratio:.2}x the floor"),
-            None => "n/a".into(),
+    let against =
+        |share: Share, floor_us: Option<f64>, ratio: fn(RunWithFloor<'a>) -> Option<f64>| {
+            let figure = match ratio(median_run) {
+                Some(ratio) => format!("{ratio:.2}x the floor"),
+                None => "n/a".into(),
+            };
+            let floor_us = floor_us.map_or("n/a".into(), rounding::latency);
+            let mut detail = format!("{}, floor {floor_us}", shown(run, share));
+            let ratios: Vec<f64> = load.runs.iter().filter_map(|run| ratio(*run)).collect();
+            if let (2.., Some(spread)) = (ratios.len(), Spread::of(ratios.iter().copied())) {
+                let (min, max) = (spread.min, spread.max);
+                detail.push_str(&format!(
+                    "; {min:.2}x to {max:.2}x in {} pairs",
+                    ratios.len()
+                ));
+            }
+            headline(&format!(", {share}"), figure, detail)
         };
-        let (us, floor_us) = (shown_us(us), shown_us(floor_us));
-        let mut detail = format!("{us}, floor {floor_us}");
-        let ratios: Vec<f64> = load.runs.iter().filter_map(|run| ratio(*run)).collect();
-        if let (2.., Some(spread)) = (ratios.len(), Spread::of(ratios.iter().copied())) {
-            let (min, max) = (spread.min, spread.max);
-            detail.push_str(&format!(
-                "; {min:.2}x to {max:.2}x in {} pairs",
-                ratios.len()
-            ));
-        }
-        headline(&format!(", {name}"), figure, detail)
-    };
     vec![
-        against(
-            "p50",
-            response.p50_us,
-            Some(floor.floor_us),
-            RunWithFloor::p50_ratio,
-        ),
-        against(
-            "p99",
-            response.p99_us,
-            floor.floor_p99_us,
-            RunWithFloor::p99_ratio,
-        ),
+        against(Share::P50, Some(floor.floor_us), RunWithFloor::p50_ratio),
+        against(Share::P99, floor.floor_p99_us, RunWithFloor::p99_ratio),
     ]
 }
 
@@ -400,8 +391,8 @@ fn headline_of(sweep: &Sweep) -> Headline {
         detail: match knee {
             Some(run) => format!(
                 "p50 {}, p99 {}",
-                shown_us(run.response.p50_us),
-                shown_us(run.response.p99_us)
+                shown(run, Share::P50),
+                shown(run, Share::P99)
             ),
             None => "no run is valid".into(),
         },
@@ -409,8 +400,9 @@ fn headline_of(sweep: &Sweep) -> Headline {
     }
 }
 
-fn shown_us(us: Option<f64>) -> String {
-    us.map_or("n/a".into(), rounding::latency)
+fn shown(run: &Report, share: Share) -> String {
+    let figure = run.response_estimates().figure(share);
+    figure.show(rounding::latency)
 }
 
 impl fmt::Display for Findings {

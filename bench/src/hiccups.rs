@@ -28,6 +28,8 @@ pub struct Hiccups {
     pub distribution: Vec<Quantile>,
     /// The longest delay in each of the run's intervals.
     pub interval_max_us: Vec<Option<f64>>,
+    #[serde(skip)]
+    pub(crate) estimates: Option<Summary>,
 }
 
 /// A running meter.
@@ -101,6 +103,7 @@ impl Samples {
         self.intervals.finish(now.min(self.window.until));
         Hiccups {
             summary: self.delays.summary(),
+            estimates: Some(self.delays.estimates()),
             distribution: self.delays.distribution(),
             interval_max_us: self.intervals.told().iter().map(|it| it.max_us).collect(),
         }

@@ -2,6 +2,7 @@
 //!
 //! It keeps three significant digits from a nanosecond to an hour, in constant memory.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use hdrhistogram::Histogram;
@@ -170,7 +171,16 @@ impl Latencies {
     /// The sample count, standard percentiles and maximum.
     #[must_use]
     pub fn summary(&self) -> Summary {
-        let percentile_us = |share| self.percentile(share).map(micros);
+        self.summarise(Self::percentile)
+    }
+
+    /// Like `summary`, but with the percentiles that have few samples.
+    pub(crate) fn estimates(&self) -> Summary {
+        self.summarise(Self::at)
+    }
+
+    fn summarise(&self, find: fn(&Self, Share) -> Option<Nanos>) -> Summary {
+        let percentile_us = |share| find(self, share).map(micros);
         Summary {
             count: self.count(),
             p50_us: percentile_us(Share::P50),
@@ -190,7 +200,60 @@ impl fmt::Display for Share {
     }
 }
 
+/// A run's rows by name, with the percentiles that have few samples.
+pub(crate) type Estimates = BTreeMap<String, Summary>;
+
+/// A result that an older release has saved has only the `plain` row.
+pub(crate) fn estimated(all: Option<&Estimates>, name: &str, plain: Summary) -> Summary {
+    all.and_then(|it| it.get(name)).copied().unwrap_or(plain)
+}
+
+/// A latency as it is shown.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Figure {
+    pub(crate) us: Option<f64>,
+    pub(crate) has_few_samples: bool,
+}
+
+impl Figure {
+    pub(crate) fn show(self, format: impl Fn(f64) -> String) -> String {
+        let mark = if self.has_few_samples { "~" } else { "" };
+        (self.us).map_or("n/a".into(), |us| format!("{mark}{}", format(us)))
+    }
+}
+
+impl fmt::Display for Figure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.show(|us| format!("{us:.1}")))
+    }
+}
+
 impl Summary {
+    pub(crate) const HEADINGS: [&str; 6] = ["p50", "p90", "p99", "p99.9", "p99.99", "max"];
+
+    pub(crate) fn figure(&self, share: Share) -> Figure {
+        Figure {
+            us: self.at(share),
+            has_few_samples: self.count < share.rank(self.count) + BEYOND_COUNT_MIN,
+        }
+    }
+
+    /// One for each heading.
+    pub(crate) fn figures(&self) -> [Figure; 6] {
+        let max = Figure {
+            us: (self.count > 0).then_some(self.max_us),
+            has_few_samples: false,
+        };
+        let shares = [
+            Share::P50,
+            Share::P90,
+            Share::P99,
+            Share::P999,
+            Share::P9999,
+        ];
+        std::array::from_fn(|at| shares.get(at).map_or(max, |it| self.figure(*it)))
+    }
+
     /// The percentile `share`; `None` if a summary does not include it, or it has too few samples.
     #[must_use]
     pub fn at(&self, share: Share) -> Option<f64> {

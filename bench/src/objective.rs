@@ -3,7 +3,7 @@
 //! The search doubles or halves the rate until one rate has passed and another has failed, then
 //! bisects by geometric mean. A run in which the cluster fell behind always fails. A run with a
 //! late generator passes if its percentile does, because the percentile includes that delay;
-//! otherwise it is inconclusive.
+//! it is inconclusive if only that delay makes it miss.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use ringwood_core::id::Nanos;
 use serde::{Deserialize, Serialize};
 
 use crate::histogram::{BEYOND_COUNT_MIN, Share, micros};
-use crate::report::Report;
+use crate::report::{LATE, Report};
 use crate::runs::RunLine;
 use crate::schedule::RATE_MAX;
 
@@ -59,12 +59,15 @@ impl Objective {
         let (name, limit_us) = (self.share, micros(self.limit));
         match run.response.at(self.share) {
             Some(measured_us) if measured_us <= limit_us => None,
+            Some(measured_us) if run.is_within_but_for_slip(name, limit_us) => Some(format!(
+                "{LATE}, which took {name} to {measured_us} us, above {limit_us} us"
+            )),
             Some(measured_us) => Some(
                 invalid
                     .unwrap_or_else(|| format!("{name} {measured_us} us is above {limit_us} us")),
             ),
             None => Some(format!(
-                "{name} is n/a: fewer than {BEYOND_COUNT_MIN} samples above it"
+                "{name} has fewer than {BEYOND_COUNT_MIN} samples above it"
             )),
         }
     }
@@ -176,10 +179,9 @@ impl ObjectiveReport {
     #[must_use]
     pub fn verdict(&self) -> String {
         let (name, limit_us) = (&self.percentile, self.limit_us);
-        let mut runs = self.runs.iter();
-        let failed = runs.find(|run| run.rate_per_s == self.failed_per_s);
-        // A failure caused by the generator says nothing about the cluster.
-        let is_known = failed.is_none_or(|run| !run.is_generators_fault());
+        let mut runs = self.runs.iter().zip(&self.missed_by);
+        let failed = runs.find(|(run, _)| run.rate_per_s == self.failed_per_s);
+        let is_known = !matches!(failed, Some((run, Some(why))) if is_inconclusive(run, why));
         let rates = match (self.highest_per_s, self.failed_per_s) {
             (Some(held), Some(failed)) if is_known => {
                 format!("met up to {held}/s; missed at {failed}/s")
@@ -191,6 +193,11 @@ impl ObjectiveReport {
         };
         format!("{name} at most {limit_us} us: {rates}")
     }
+}
+
+/// A miss that the generator has caused says nothing about the cluster.
+fn is_inconclusive(run: &Report, why: &str) -> bool {
+    run.is_generators_fault() || why.starts_with(LATE)
 }
 
 impl fmt::Display for ObjectiveReport {
@@ -208,7 +215,7 @@ impl fmt::Display for ObjectiveReport {
             let mut line = RunLine::of(run.rate_per_s.unwrap_or(0), run);
             line.verdict = match missed_by {
                 None => "holds".into(),
-                Some(why) if run.is_generators_fault() => format!("inconclusive: {why}"),
+                Some(why) if is_inconclusive(run, why) => format!("inconclusive: {why}"),
                 Some(why) => format!("fails: {why}"),
             };
             writeln!(f, "{line}")?;
@@ -223,8 +230,7 @@ impl fmt::Display for ObjectiveReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::histogram::Latencies;
-    use crate::report::tests::{OPEN, measured, report};
+    use crate::report::tests::{OPEN, delayed, measured, report};
 
     /// Searches a cluster that passes up to `capacity`. Returns the result and the rates tried.
     fn searched(start: u64, capacity: u64) -> (Option<u64>, Vec<u64>) {
@@ -301,7 +307,7 @@ mod tests {
         let missed = rare.missed_by(&report(OPEN, &measured(0)));
         assert_eq!(
             missed.as_deref(),
-            Some("p99.9 is n/a: fewer than 100 samples above it")
+            Some("p99.9 has fewer than 100 samples above it")
         );
         let late = P99.missed_by(&report(OPEN, &measured(10))).unwrap();
         assert!(late.starts_with("invalid: 99.0"), "{late}");
@@ -309,15 +315,11 @@ mod tests {
 
     #[test]
     fn late_generator_passes_or_is_inconclusive() {
-        let mut run = measured(0);
-        run.tally.slip = Latencies::default();
-        (0..10_000).for_each(|_| run.tally.slip.record(Nanos(400_000)));
-        let late = report(OPEN, &run);
-        assert!(late.invalid.is_some());
+        let late = report(OPEN, &delayed(|_| (400_000, 0)));
         // The response time includes the generator's delay, so a pass is still valid.
         assert_eq!(P99.missed_by(&late), None);
         let strict = Objective {
-            limit: Nanos(500_000),
+            limit: Nanos(600_000),
             ..P99
         };
         let missed = strict.missed_by(&late).unwrap();

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 use tokio::time::sleep;
 
-use crate::histogram::{Latencies, Summary};
+use crate::histogram::Latencies;
 pub use crate::reading::{ReadFrom, Reading};
 use crate::schedule::Window;
 use crate::{kafka, stamp};
@@ -144,13 +144,12 @@ impl Readers {
         self.end_timed().0
     }
 
-    /// Like [`end`](Self::end). Also gives the delivery times of stamped records, if any arrived.
+    /// Like [`end`](Self::end). Also gives the delivery times of stamped records.
     #[doc(hidden)]
     #[must_use]
-    pub fn end_timed(self) -> (Reading, Option<Summary>) {
+    pub fn end_timed(self) -> (Reading, Latencies) {
         drop(self.until);
-        let (reading, delivery) = self.thread.join().expect("readers do not panic");
-        (reading, (delivery.count() > 0).then(|| delivery.summary()))
+        self.thread.join().expect("readers do not panic")
     }
 }
 

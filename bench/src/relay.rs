@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use ringwood_net::clock;
+use ringwood_net::ring::SpinMode;
 use rustix::process::nice;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -170,7 +171,7 @@ impl Relay {
 
     /// Forwards one direction with the delay, until the delayed end of the stream.
     async fn forward(mut self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) -> io::Result<()> {
-        let timer = Timer::new()?;
+        let timer = Timer::new(SpinMode::Never)?;
         let (sender, mut queued) = mpsc::channel(CHUNK_COUNT_MAX);
         let delay = self.delay;
         let read = async move {
@@ -186,7 +187,7 @@ impl Relay {
         };
         let write = async move {
             while let Some((due, chunk)) = queued.recv().await {
-                timer.sleep_until(due).await?;
+                timer.wait_until(due).await?;
                 self.wait_until_healed().await;
                 // Ignore write errors: the other direction reports the close, after its delay.
                 let _ = to.write_all(&chunk).await;

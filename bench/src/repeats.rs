@@ -7,6 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::histogram::Figure;
 use crate::report::Report;
 use crate::runs::RunLine;
 
@@ -93,9 +94,9 @@ impl fmt::Display for Repeats {
         let first = self.runs.first().expect("`new` requires a run");
         writeln!(f, "{}", first.load())?;
         writeln!(f, "{}", RunLine::head("run"))?;
-        for (at, run) in self.runs.iter().enumerate() {
-            writeln!(f, "{}", RunLine::of(at + 1, run))?;
-        }
+        let lines = Vec::from_iter((1..).zip(&self.runs).map(|(at, run)| RunLine::of(at, run)));
+        lines.iter().try_for_each(|line| writeln!(f, "{line}"))?;
+        let column = |at: usize| lines.iter().map(move |line| line.latencies_us[at]);
         for (name, pick) in [
             ("min", (|spread| spread.min) as fn(Spread) -> f64),
             ("median", |spread| spread.median),
@@ -104,8 +105,10 @@ impl fmt::Display for Repeats {
             let line = RunLine {
                 name: name.into(),
                 acked_per_s: pick(self.acked_per_s),
-                latencies_us: [self.p50_us, self.p99_us, self.p999_us, self.max_us]
-                    .map(|spread| spread.map(pick)),
+                latencies_us: std::array::from_fn(|at| Figure {
+                    us: Spread::of(column(at).filter_map(|it| it.us)).map(pick),
+                    has_few_samples: column(at).any(|it| it.has_few_samples),
+                }),
                 verdict: String::new(),
             };
             writeln!(f, "{line}")?;
@@ -153,7 +156,7 @@ mod tests {
         };
         assert_eq!(
             words("median").as_deref(),
-            Some("median 10000.0 500.2 500.2 n/a")
+            Some("median 10000.0 500.2 500.2 ~500.2")
         );
         assert!(text.contains("INVALID: of 3 runs: 2"), "{text}");
     }

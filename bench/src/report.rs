@@ -27,8 +27,11 @@ pub(crate) const LEADERS_UNKNOWN: &str =
 /// A run is invalid if the acknowledged rate is below this share of the offered rate.
 const ACHIEVED_MIN: f64 = 0.999;
 
-/// A run is invalid if the p99 of the generator's slip exceeds this share of the response's p99.
+/// The report warns if the p99 of the generator's slip exceeds this share of the response's p99.
 const SLIP_SHARE_MAX: f64 = 0.1;
+
+/// Starts every statement about the generator's slip.
+pub(crate) const LATE: &str = "the load generator was late";
 
 /// A run is invalid if the generator's thread is busier than this, because it then limits the rate.
 const BUSY_SHARE_MAX: f64 = 0.9;
@@ -161,7 +164,7 @@ impl Report {
         let tally = &measured.tally;
         let response = &tally.response;
         let at = |share| response.at(share).map(micros);
-        let acked_per_s = tenth(acked_per_s(measured));
+        let acked_per_s = tenth(acked_per_s(plan.mode, measured));
         let (mode, rate_per_s, arrivals, concurrency) = match plan.mode {
             Mode::Open {
                 rate_per_s,
@@ -257,6 +260,13 @@ impl Report {
 
     fn validate(&mut self) {
         self.invalid = self.invalidity();
+        if let (Some(slip), Some(response)) = (self.slip_p99_us, self.p99_us)
+            && slip > response * SLIP_SHARE_MAX
+            && self.late_generator().is_none()
+        {
+            let caution = format!("{LATE} by {slip:.0} us at p99, which is part of response");
+            self.cautions.push(caution);
+        }
         if self.mode == "closed" {
             self.cautions.push(
                 "closed loop: a stall delays later appends, so tail latency is understated".into(),
@@ -340,16 +350,18 @@ impl Report {
         })
     }
 
-    /// Uses the p99 even with few samples, because there is no other check on the generator's
-    /// timing.
+    /// Whether a percentile would be within `limit_us` but for the generator's slip. A low service time alone
+    /// does not show that, because it lacks the waits for backpressure.
+    pub(crate) fn is_within_but_for_slip(&self, share: Share, limit_us: f64) -> bool {
+        let rows = [self.response, self.service, self.slip].map(|it| it.at(share));
+        matches!(rows, [Some(response), Some(service), Some(slip)] if service.max(response - slip) <= limit_us)
+    }
+
     fn late_generator(&self) -> Option<String> {
-        let (slip, response) = (self.slip_p99_us?, self.p99_us?);
-        (slip > response * SLIP_SHARE_MAX).then(|| {
-            format!(
-                "the load generator was late: slip p99 {slip} us is above {} % of response p99, \
-                 {response} us",
-                SLIP_SHARE_MAX * 100.0
-            )
+        [Share::P50, Share::P99].into_iter().find_map(|share| {
+            let response = self.response.at(share)?;
+            let cause = format!("{LATE}: that is most of response {share}, {response} us");
+            (self.is_within_but_for_slip(share, response / 2.0)).then_some(cause)
         })
     }
 
@@ -408,18 +420,23 @@ impl Generator {
 }
 
 /// The rate of acknowledged appends. Appends count by their scheduled time, so the last ones
-/// complete after the window. An overrun of up to the median latency is normal. More means that the
-/// cluster fell behind, and is added to the duration.
-fn acked_per_s(measured: &Measured) -> f64 {
-    let tally = &measured.tally;
-    let usual = tally.response.at(Share::P50).unwrap_or_default();
-    let last = tally.last_acked.unwrap_or(measured.window.until);
-    let needed = last
-        .since(measured.window.measured_from)
-        .0
-        .saturating_sub(usual.0);
-    let span = measured.window.duration().max(Duration::from_nanos(needed));
-    tally.acked_count as f64 / span.as_secs_f64()
+/// complete after the window. That overrun is added to the duration, apart from the normal latency.
+///
+/// In an open loop, only a lasting backlog counts: the whole last quarter is slow, and no single stall explains
+/// the overrun. A stall at the end thus shows only in the latencies, as one in the middle does.
+fn acked_per_s(mode: Mode, measured: &Measured) -> f64 {
+    let Measured { tally, window, .. } = measured;
+    let [lowest, median] =
+        [Share(0), Share::P50].map(|it| tally.response.at(it).unwrap_or_default());
+    let overrun = tally.last_acked.unwrap_or_default().since(window.until);
+    let has_backlog = tally.final_response_min.is_none_or(|it| it > median)
+        && overrun.since(lowest) > tally.longest_gap.span;
+    let added_ns = match mode {
+        Mode::Closed { .. } => overrun.since(median).0,
+        Mode::Open { .. } if has_backlog => overrun.since(lowest).0,
+        Mode::Open { .. } => 0,
+    };
+    tally.acked_count as f64 / (window.duration() + Duration::from_nanos(added_ns)).as_secs_f64()
 }
 
 fn tenth(value: f64) -> f64 {
@@ -458,19 +475,23 @@ pub(crate) mod tests {
         }
     }
 
-    /// One second of appends, 100 us apart and each acknowledged after 500 us. The last
-    /// `late_count` take 1 ms, 2 ms, and so on, longer.
-    pub(crate) fn measured(late_count: u64) -> Measured {
+    /// One second of appends, 100 us apart and each acknowledged after 500 us. A backlog grows to `behind_ms`.
+    pub(crate) fn measured(behind_ms: u64) -> Measured {
+        delayed(|number| (0, number * behind_ms * 100))
+    }
+
+    /// `delays` gives the nanoseconds that the generator and the cluster add to an append.
+    pub(crate) fn delayed(delays: impl Fn(u64) -> (u64, u64)) -> Measured {
         let window = Window::new(Nanos(0), Duration::ZERO, Duration::from_secs(1));
         let mut tally = Tally::new(window, 1);
         let count = 10_000;
         for number in 0..count {
             let planned = Nanos(number * 100_000);
-            let late = (number + late_count).saturating_sub(count - 1) * 1_000_000;
+            let (slip, late) = delays(number);
             let at = Instants {
                 planned,
-                sent: planned,
-                ended: Nanos(planned.0 + 500_000 + late),
+                sent: Nanos(planned.0 + slip),
+                ended: Nanos(planned.0 + slip + 500_000 + late),
             };
             let outcome = Outcome::Committed {
                 offset: number,
@@ -536,6 +557,19 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn only_a_lasting_backlog_lowers_the_rate() {
+        // A stall of 400 ms, of the only log or of one of two.
+        for (first, logs) in [(3_000, 1), (7_000, 1), (9_995, 1), (9_000, 2)] {
+            let is_held =
+                |number| (first..first + 4_000).contains(&number) && number % logs == logs - 1;
+            let wait = |number| is_held(number).then(|| (first + 4_000 - number) * 100_000);
+            let run = report(OPEN, &delayed(|number| (0, wait(number).unwrap_or(0))));
+            assert_eq!((run.acked_per_s, run.invalid), (10_000.0, None), "{first}");
+        }
+        assert_eq!(report(OPEN, &measured(10)).acked_per_s.round(), 9_902.0);
+    }
+
+    #[test]
     fn a_run_without_an_acknowledgement_is_invalid_and_has_no_latency() {
         let mut none = measured(0);
         none.tally = Tally::new(none.window, 1);
@@ -583,15 +617,15 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_late_or_busy_generator_makes_a_run_invalid() {
-        let mut late = measured(0);
+    fn a_run_is_invalid_if_the_generator_explains_its_result() {
         let causes = |run: &Measured| report(OPEN, run).invalid.unwrap_or_default();
-        // p99 of the response is 500.223 us.
-        late.tally.slip = Latencies::default();
-        (0..10_000).for_each(|_| late.tally.slip.record(Nanos(50_000)));
-        assert_eq!(causes(&late), "");
-        (0..200).for_each(|_| late.tally.slip.record(Nanos(60_000)));
-        assert!(causes(&late).starts_with("the load generator was late: slip p99 60.0"));
+        let with_tail = |delays| delayed(|number| [(0, 0), delays][usize::from(number % 50 == 0)]);
+        for delays in [(400_000, 0), (4_000_000, 5_000_000)] {
+            let run = report(OPEN, &with_tail(delays));
+            assert!(run.invalid.is_none() && run.cautions[0].starts_with(LATE));
+        }
+        let late = with_tail((4_000_000, 0));
+        assert!(causes(&late).contains("late: that is most of response p99"));
         let mut busy = measured(0);
         busy.cpu = Duration::from_millis(2_760);
         assert_eq!(causes(&busy), "", "spinning does not count as busy");
@@ -602,19 +636,5 @@ pub(crate) mod tests {
             ..busy
         };
         assert_eq!(causes(&both).matches("; ").count(), 1);
-    }
-
-    #[test]
-    fn text_shows_na_for_too_few_samples() {
-        let text = report(OPEN, &measured(0)).to_string();
-        let line = text
-            .lines()
-            .find(|line| line.starts_with("response"))
-            .unwrap();
-        let words: Vec<_> = line.split_whitespace().collect();
-        assert_eq!(
-            words,
-            ["response", "500.2", "500.2", "500.2", "n/a", "n/a", "500.2"]
-        );
     }
 }

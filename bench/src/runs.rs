@@ -2,14 +2,15 @@
 
 use std::fmt;
 
+use crate::histogram::Figure;
 use crate::report::Report;
 
 #[derive(Clone, Debug)]
 pub(crate) struct RunLine {
     pub(crate) name: String,
     pub(crate) acked_per_s: f64,
-    /// p50, p99, p99.9 and max. A percentile is `None` if too few samples lie above it.
-    pub(crate) latencies_us: [Option<f64>; 4],
+    /// p50, p99, p99.9 and max.
+    pub(crate) latencies_us: [Figure; 4],
     pub(crate) verdict: String,
 }
 
@@ -22,15 +23,11 @@ impl RunLine {
     }
 
     pub(crate) fn of(name: impl fmt::Display, run: &Report) -> Self {
+        let [p50, _, p99, p999, _, max] = run.response_estimates().figures();
         Self {
             name: name.to_string(),
             acked_per_s: run.acked_per_s,
-            latencies_us: [
-                run.response.p50_us,
-                run.response.p99_us,
-                run.response.p999_us,
-                run.max_us,
-            ],
+            latencies_us: [p50, p99, p999, max],
             verdict: run.verdict(),
         }
     }
@@ -38,10 +35,7 @@ impl RunLine {
 
 impl fmt::Display for RunLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let latencies = self.latencies_us.map(|span| match span {
-            Some(span) => format!("{span:>11.1}"),
-            None => format!("{:>11}", "n/a"),
-        });
+        let latencies = self.latencies_us.map(|it| format!("{it:>11}"));
         let (name, acked, latencies) = (&self.name, self.acked_per_s, latencies.concat());
         let line = format!("{name:<12}{acked:>12.1}{latencies}  {}", self.verdict);
         write!(f, "{}", line.trim_end())

@@ -63,6 +63,8 @@ pub struct Tally {
     pub leader_change_count: u64,
     /// The longest time without any acknowledgement.
     pub longest_gap: Gap,
+    /// The lowest response time among the appends of the window's last quarter.
+    pub(crate) final_response_min: Option<Nanos>,
     /// Highest term seen, by log; 0 before the first.
     terms: Vec<u64>,
     /// The time of the latest acknowledgement, whether its append is measured or not.
@@ -88,6 +90,7 @@ impl Tally {
             not_committed: BTreeMap::new(),
             leader_change_count: 0,
             longest_gap: Gap::default(),
+            final_response_min: None,
             terms: vec![0; log_count],
             acked_before: window.measured_from,
         }
@@ -118,6 +121,9 @@ impl Tally {
                     self.response.record(response);
                     if at.planned < self.window.middle() {
                         self.first_half.record(response);
+                    } else if at.planned.0 >= self.window.middle().0.midpoint(self.window.until.0) {
+                        let lowest = self.final_response_min.get_or_insert(response);
+                        *lowest = response.min(*lowest);
                     }
                     self.service.record(at.ended.since(at.sent));
                     self.intervals.record(at.ended, response);

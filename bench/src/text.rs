@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::causes::Causes;
-use crate::histogram::Summary;
+use crate::histogram::{BEYOND_COUNT_MIN, Estimates, Summary, estimated};
 use crate::reading::Reading;
 use crate::report::{KAFKA_DURABILITY, LEADERS_UNKNOWN, Report};
 
@@ -23,6 +23,17 @@ impl Report {
             }
             (None, Some(bursts)) => format!("closed loop, {in_flight} in flight, {bursts}"),
             (None, None) => format!("closed loop, {in_flight} in flight"),
+        }
+    }
+
+    /// The response times, with the percentiles up to p99.9 that have few samples.
+    pub(crate) fn response_estimates(&self) -> Summary {
+        Summary {
+            p50_us: self.p50_us,
+            p90_us: self.p90_us,
+            p99_us: self.p99_us,
+            p999_us: self.p999_us,
+            ..self.response
         }
     }
 
@@ -69,9 +80,8 @@ impl Report {
 }
 
 impl fmt::Display for Report {
-    /// Percentiles with too few samples are shown as n/a.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.write_with(f, std::iter::empty(), None)
+        self.write_with(f, std::iter::empty(), None, None)
     }
 }
 
@@ -80,7 +90,8 @@ impl Report {
     pub(crate) fn write_with<'a>(
         &'a self,
         f: &mut fmt::Formatter<'_>,
-        rows: impl Iterator<Item = (&'a str, &'a Summary)>,
+        rows: impl Iterator<Item = (&'a str, Summary)>,
+        estimates: Option<&Estimates>,
         causes: Option<&Causes>,
     ) -> fmt::Result {
         writeln!(f, "{}", self.load())?;
@@ -95,14 +106,17 @@ impl Report {
         for (name, count) in self.errors_by.iter().filter(|(_, count)| **count > 0) {
             writeln!(f, "  {name:<8} {count}")?;
         }
-        write_heading(f, &self.response)?;
+        write_heading(f)?;
         let own = [
-            ("response", &self.response),
-            ("service", &self.service),
-            ("slip", &self.slip),
+            ("response", self.response_estimates()),
+            ("service", self.service),
+            ("slip", self.slip),
         ];
         for (name, summary) in own.into_iter().chain(rows) {
-            write_row(f, name, summary)?;
+            write_row(f, name, &estimated(estimates, name, summary))?;
+        }
+        if self.acked > 0 && self.response.p9999_us.is_none() {
+            writeln!(f, "~ fewer than {BEYOND_COUNT_MIN} samples lie above it")?;
         }
         write!(
             f,
@@ -136,32 +150,12 @@ impl Report {
     }
 }
 
-impl Summary {
-    /// The headings and values of a latency table's row; `None` is n/a.
-    pub(crate) fn columns(&self) -> [(&'static str, Option<f64>); 6] {
-        [
-            ("p50", self.p50_us),
-            ("p90", self.p90_us),
-            ("p99", self.p99_us),
-            ("p99.9", self.p999_us),
-            ("p99.99", self.p9999_us),
-            ("max", (self.count > 0).then_some(self.max_us)),
-        ]
-    }
-}
-
-pub(crate) fn write_heading(f: &mut fmt::Formatter<'_>, summary: &Summary) -> fmt::Result {
-    let heads = summary.columns().map(|(head, _)| format!("{head:>11}"));
+pub(crate) fn write_heading(f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    let heads = Summary::HEADINGS.map(|head| format!("{head:>11}"));
     writeln!(f, "us       {}", heads.concat())
 }
 
 pub(crate) fn write_row(f: &mut fmt::Formatter<'_>, name: &str, summary: &Summary) -> fmt::Result {
-    write!(f, "{name:<9}")?;
-    for (_, value) in summary.columns() {
-        match value {
-            Some(value) => write!(f, "{value:>11.1}")?,
-            None => write!(f, "{:>11}", "n/a")?,
-        }
-    }
-    writeln!(f)
+    let figures = summary.figures().map(|it| format!("{it:>11}"));
+    writeln!(f, "{name:<9}{}", figures.concat())
 }

@@ -7,6 +7,7 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Context;
 use std::time::Duration;
 
@@ -29,15 +30,30 @@ const HANDOVER_NS: u64 = 1_500;
 /// A yield that takes longer than this and brings no progress means that the core is contended.
 const CONTENDED_NS: u64 = 5_000;
 
+/// How long before a scheduled time polling starts. It covers a wake-up on a virtual machine.
+const APPROACH_NS: u64 = 100_000;
+
+/// The end of a wait that is spent polling. By default most of it is left to nodes that share the core.
+fn approach_ns(mode: SpinMode, wait_ns: u64) -> u64 {
+    match mode {
+        SpinMode::Never => 0,
+        SpinMode::Adaptive(_) => APPROACH_NS.min(wait_ns / 4),
+        SpinMode::Always => wait_ns,
+    }
+}
+
 /// A timerfd on the clock of `clock::now`, with the kernel's full precision.
 #[derive(Debug)]
 pub(crate) struct Timer {
     fd: AsyncFd<OwnedFd>,
+    mode: SpinMode,
+    /// The time spent polling.
+    polled_ns: AtomicU64,
 }
 
 impl Timer {
     /// Creates a timer on the current tokio runtime.
-    pub(crate) fn new() -> io::Result<Self> {
+    pub(crate) fn new(mode: SpinMode) -> io::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let fd = timerfd_create(TimerfdClockId::Boottime, flags)?;
         #[expect(
@@ -45,11 +61,35 @@ impl Timer {
             reason = "its successor is unsafe, for descriptors that may close or change; this one is owned"
         )]
         let fd = AsyncFd::new(fd)?;
-        Ok(Self { fd })
+        let polled_ns = AtomicU64::new(0);
+        Ok(Self {
+            fd,
+            mode,
+            polled_ns,
+        })
     }
 
-    /// Sleeps until `at`. Returns at once if that time has passed.
-    pub(crate) async fn sleep_until(&self, at: Nanos) -> io::Result<()> {
+    pub(crate) fn polled_time(&self) -> Duration {
+        Duration::from_nanos(self.polled_ns.load(Ordering::Relaxed))
+    }
+
+    /// Sleeps until shortly before `at`, and then polls, while the thread's other tasks go on.
+    pub(crate) async fn wait_until(&self, at: Nanos) -> io::Result<()> {
+        let now = clock::now();
+        let wake_at = Nanos(at.0 - approach_ns(self.mode, at.since(now).0));
+        // Otherwise the `Spinner` polls too, and counts the time.
+        if wake_at > now {
+            self.sleep_until(wake_at).await?;
+            let rest = at.since(clock::now());
+            self.polled_ns.fetch_add(rest.0, Ordering::Relaxed);
+        }
+        while clock::now() < at {
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn sleep_until(&self, at: Nanos) -> io::Result<()> {
         let instant = Timespec {
             tv_sec: i64::try_from(at.0 / 1_000_000_000).expect("the seconds fit in i64"),
             tv_nsec: i64::try_from(at.0 % 1_000_000_000).expect("less than a second"),
@@ -222,14 +262,22 @@ mod tests {
     #[test]
     fn a_timer_is_never_early_and_can_be_used_again() {
         block_on(async {
-            let timer = Timer::new().unwrap();
+            let timer = Timer::new(SpinMode::default()).unwrap();
             for span in [0, 1, 300, 40, 2_000] {
                 let at = after(clock::now(), Duration::from_micros(span));
-                timer.sleep_until(at).await.unwrap();
+                timer.wait_until(at).await.unwrap();
                 assert!(clock::now() >= at);
             }
-            timer.sleep_until(Nanos(1)).await.unwrap();
+            timer.wait_until(Nanos(1)).await.unwrap();
         });
+    }
+
+    #[test]
+    fn the_end_of_a_wait_is_polled() {
+        let polled = |mode| [80_000, 900_000].map(|wait| approach_ns(mode, wait));
+        assert_eq!(polled(SpinMode::Never), [0, 0]);
+        assert_eq!(polled(SpinMode::default()), [20_000, APPROACH_NS]);
+        assert_eq!(polled(SpinMode::Always), [80_000, 900_000]);
     }
 
     #[test]

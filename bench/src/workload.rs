@@ -189,7 +189,8 @@ pub(crate) async fn run_under<T: Target>(
         Mode::Open { .. } => plan.warmup + plan.duration + BACKLOG_TIMEOUT + plan.drain,
         Mode::Closed { .. } => plan.warmup + plan.duration,
     };
-    let mut produced = pin!(producer.produce(plan.mode));
+    let timer = Timer::new(plan.spin)?;
+    let mut produced = pin!(producer.produce(plan.mode, &timer));
     let all = poll_fn(|context| {
         control.publish(in_flight.borrow().tally());
         turn(&in_flight, &mut spinner, context, |at| {
@@ -228,7 +229,7 @@ pub(crate) async fn run_under<T: Target>(
         planned_count: sent_count + unsent_count,
         sent_count,
         cpu: thread_cpu().saturating_sub(cpu),
-        looked: spinner.spin_time(),
+        looked: spinner.spin_time() + timer.polled_time(),
         elapsed: Duration::from_nanos(ended.since(started).0),
         stolen_share: MachineTime::now().stolen_share_since(machine),
     })
@@ -274,9 +275,9 @@ struct Producer<'a, T: Target> {
 }
 
 impl<T: Target> Producer<'_, T> {
-    async fn produce(&self, mode: Mode) -> io::Result<()> {
+    async fn produce(&self, mode: Mode, timer: &Timer) -> io::Result<()> {
         match mode {
-            Mode::Open { .. } => self.produce_open(&Timer::new()?).await,
+            Mode::Open { .. } => self.produce_open(timer).await,
             Mode::Closed {
                 concurrency,
                 burst_size,
@@ -297,7 +298,7 @@ impl<T: Target> Producer<'_, T> {
             }
             if planned > now {
                 let pace = after(now, PACE);
-                timer.sleep_until(planned.max(pace)).await?;
+                timer.wait_until(planned.max(pace)).await?;
                 continue;
             }
             for _ in 0..BURST_COUNT {

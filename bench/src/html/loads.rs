@@ -9,7 +9,7 @@ use super::plot::{Curve, LineStyle, Plot, XAxis};
 use super::table::{Cell, Row, Table};
 use crate::causes::{self, Split};
 use crate::findings::{Load, RunWithFloor};
-use crate::histogram::{BEYOND_COUNT_MIN, Quantile, Summary};
+use crate::histogram::{BEYOND_COUNT_MIN, Quantile, Share, Summary, estimated};
 use crate::intervals::Interval;
 use crate::report::Report;
 use crate::rounding;
@@ -52,10 +52,10 @@ pub(super) fn write_floor_comparison(
             name: (at + 1).to_string(),
             cells: vec![
                 Cell::Figure(paired.floor.map(|floor| floor.floor_us)),
-                Cell::Figure(paired.run.response.p50_us),
+                Cell::latency(paired.run.response_estimates().figure(Share::P50)),
                 Cell::Ratio(paired.p50_ratio()),
                 Cell::Figure(paired.floor.and_then(|floor| floor.floor_p99_us)),
-                Cell::Figure(paired.run.response.p99_us),
+                Cell::latency(paired.run.response_estimates().figure(Share::P99)),
                 Cell::Ratio(paired.p99_ratio()),
                 Cell::Verdict(paired.run.verdict()),
             ],
@@ -69,42 +69,47 @@ pub(super) fn write_floor_comparison(
 
 /// Writes the percentiles of all loads, with their conditions and warnings.
 pub(super) fn write_latencies(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fmt::Result {
-    let Some(first) = loads.first() else {
+    if loads.is_empty() {
         return Ok(());
-    };
+    }
     let plot = distributions(loads);
     writeln!(
         f,
         "<h2>Latency by load</h2>\n\
          <p class=\"note\">Latency counts from an append's scheduled time to its \
          acknowledgement, so it includes queueing behind a stall. Percentiles with fewer than \
-         {BEYOND_COUNT_MIN} samples above them are omitted. Hiccups are the delays of a thread \
+         {BEYOND_COUNT_MIN} samples above them are marked ~, and not plotted. \
+         Hiccups are the delays of a thread \
          that only sleeps: a tail that they match is the machine's, not Ringwood's.</p>\n\
          {plot}{}",
         plot.table()
     )?;
-    let columns = first.median_run().run.response.columns();
-    let columns = columns.iter().map(|(head, _)| *head);
-    let head = ["load", "acked/s"].into_iter().chain(columns);
+    let head = ["load", "acked/s"].into_iter().chain(Summary::HEADINGS);
     let rows = loads.iter().flat_map(|load| {
         let RunWithFloor {
             run,
             hiccups,
             append_to_reader,
+            estimates,
             ..
         } = load.median_run();
-        let row = |name: &str, rate, summary: &Summary, verdict| Row {
+        let row = |name: &str, rate, (key, plain), verdict| Row {
             name: name.into(),
             cells: once(rate)
-                .chain(summary.columns().map(|(_, us)| Cell::Figure(us)))
+                .chain(
+                    estimated(estimates, key, plain)
+                        .figures()
+                        .map(Cell::latency),
+                )
                 .chain([Cell::Verdict(verdict)])
                 .collect(),
         };
         let below = |name, summary| row(name, Cell::Text(String::new()), summary, String::new());
         let rate = Cell::Figure(Some(run.acked_per_s));
-        once(row(&load.name, rate, &run.response, run.verdict()))
-            .chain(append_to_reader.map(|summary| below("\u{2003}append to reader", summary)))
-            .chain(hiccups.map(|hiccups| below("\u{2003}hiccups", &hiccups.summary)))
+        let response = ("response", run.response_estimates());
+        once(row(&load.name, rate, response, run.verdict()))
+            .chain(append_to_reader.map(|it| below("\u{2003}append to reader", ("reader", *it))))
+            .chain(hiccups.map(|it| below("\u{2003}hiccups", ("hiccup", it.summary))))
     });
     let caption = "Response time, scheduled to acknowledged, us";
     let table = Table::new(caption, head.chain(["verdict"]), rows);

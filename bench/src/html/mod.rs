@@ -138,7 +138,7 @@ fn write_sweep(f: &mut fmt::Formatter<'_>, sweep: &Sweep, hiccups: &[Hiccups]) -
         name: line.name,
         cells: [Cell::Figure(Some(line.acked_per_s))]
             .into_iter()
-            .chain(line.latencies_us.map(Cell::Figure))
+            .chain(line.latencies_us.map(Cell::latency))
             .chain([Cell::Verdict(line.verdict)])
             .collect(),
     };

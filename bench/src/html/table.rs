@@ -3,6 +3,7 @@
 use std::fmt::{self, Display};
 
 use super::escape::Text;
+use crate::histogram::Figure;
 use crate::rounding;
 
 /// A table whose first column holds the row names.
@@ -29,6 +30,12 @@ pub(super) enum Cell {
     Verdict(String),
     /// Markup that is not escaped, so it must be generated from numbers only.
     Markup(String),
+}
+
+impl Cell {
+    pub(super) fn latency(figure: Figure) -> Self {
+        Self::Markup(figure.show(rounding::figure))
+    }
 }
 
 impl Table {

@@ -72,7 +72,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///   transfer  request a leadership transfer
 ///
 /// Reports the longest gap between acknowledgements, and the time until a new leader was elected. A
-/// percentile with no trial above it is n/a. The row 'no host stall' excludes trials in which the
+/// percentile with no trial above it has a ~. The row 'no host stall' excludes trials in which the
 /// load generator, or a probe write made every 5 ms, was delayed for most of the gap.
 ///
 /// Election timeouts adapt to the last 10 to 20 s, so a longer --warmup is closer to a stable

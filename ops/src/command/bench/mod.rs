@@ -85,9 +85,9 @@ pub(super) const GRACE: Duration = Duration::from_secs(5);
 ///   reader    sent to received by a reader that follows the log (--readers; records from 16 B)
 ///   hiccup    delays of a thread that only sleeps: the machine's stalls, not Ringwood's
 ///
-/// A run is marked invalid if less than 99.9 % of the scheduled appends were acknowledged in time,
-/// if p99 slip exceeds 10 % of p99 response, or if the generator ran out of CPU. A percentile with
-/// fewer than 100 samples above it is n/a. A caution is printed if the two halves of a run differ.
+/// A run is marked invalid if errors or a lasting backlog keep it below 99.9 % of its rate, if slip
+/// is most of p50 or p99 response, or if the generator ran out of CPU. Less slip, or halves of a run
+/// that differ, give a caution. ~ marks a percentile with fewer than 100 samples above it.
 ///
 /// --floor needs no cluster. It measures the lowest latency that this machine allows a durable
 /// append: two loopback round trips plus one of three concurrent 4 KiB durable writes.
@@ -568,11 +568,13 @@ impl<'a> Bench<'a> {
             Target::Native(..) => report.causes.push(causes),
             Target::Kafka(target) => target.complete(&mut report.document, epochs).await,
         }
-        report.hiccups.push(hiccups);
-        if let Some((reading, delivery)) = reading {
-            report.document.readers = Some(reading);
-            report.append_to_reader.extend(delivery);
-        }
+        let (reading, delivery) = reading.unzip();
+        report.document.readers = reading;
+        report.add_latencies(
+            &measured.tally,
+            &delivery.unwrap_or_default(),
+            Some(hiccups),
+        );
         Ok(report)
     }
 

@@ -27,6 +27,11 @@ const LAG_SIZE_MAX: u64 = 1 << 20;
 
 const TOO_FEW_SAMPLES: &str = "not enough replicated appends were timed";
 
+fn unmeasured(check: &'static str, finding: impl Into<String>) -> Finding {
+    let fix = "use --log to append test records to a log with several replicas";
+    Finding::ok(check, finding).problem(State::Warn, "not measured", fix)
+}
+
 pub(super) fn cluster(survey: &Survey) -> Finding {
     let found = Finding::ok(
         "cluster",
@@ -61,7 +66,7 @@ pub(super) fn disk(disks: &[Disk]) -> Finding {
     let (Some(fastest), Some(slowest)) =
         (disks.iter().min_by(by_write), disks.iter().max_by(by_write))
     else {
-        return Finding::ok("disk", "not enough writes were timed");
+        return unmeasured("disk", "not enough writes were timed");
     };
     let word = |disk: &Disk| format!("{} {}", disk.node, us(disk.write.mean_us));
     let cells: Vec<String> = disks.iter().map(word).collect();
@@ -91,7 +96,8 @@ pub(super) fn network(survey: &Survey, client_rtt: Option<Nanos>) -> Finding {
         let links = node.rtt_us.iter();
         links.map(|(peer, rtt_us)| (*rtt_us, &node.name, peer))
     });
-    let between = match links.max() {
+    let slowest = links.max();
+    let between = match slowest {
         Some((rtt_us, from, to)) => {
             let rtt = show_duration(Duration::from_micros(rtt_us));
             format!("highest RTT between nodes: {rtt} ({from} to {to})")
@@ -99,6 +105,7 @@ pub(super) fn network(survey: &Survey, client_rtt: Option<Nanos>) -> Finding {
         None => "no RTT between nodes was measured".to_string(),
     };
     match client_rtt {
+        Some(_) if slowest.is_none() && survey.nodes.len() > 1 => unmeasured("network", between),
         Some(client_rtt) => {
             let client_rtt = show_duration(Duration::from_nanos(client_rtt.0));
             Finding::ok(
@@ -116,7 +123,7 @@ pub(super) fn network(survey: &Survey, client_rtt: Option<Nanos>) -> Finding {
 
 pub(super) fn processor(breakdown: Option<&Breakdown>) -> Finding {
     let Some(Breakdown { stages, .. }) = breakdown else {
-        return Finding::ok("processor", TOO_FEW_SAMPLES);
+        return unmeasured("processor", TOO_FEW_SAMPLES);
     };
     let [leader, follower] =
         [Stage::LeaderTurn, Stage::FollowerTurn].map(|turn| stages[turn.word()]);
@@ -161,6 +168,7 @@ pub(super) fn replication(survey: &Survey, breakdown: Option<&Breakdown>) -> Fin
             "a lagging replica cannot help to commit appends",
             format!("check {node}'s disk and its network link to the leader"),
         ),
+        _ if breakdown.is_none() => unmeasured("replication", quorum_time),
         Some(_) => Finding::ok("replication", format!("{quorum_time}; no replica lags")),
         None => Finding::ok("replication", quorum_time),
     }
@@ -169,7 +177,7 @@ pub(super) fn replication(survey: &Survey, breakdown: Option<&Breakdown>) -> Fin
 /// The longest part of some appends' latency, with advice.
 pub(super) fn bottleneck(check: &'static str, split: Option<&Split>) -> Finding {
     let Some(split) = split else {
-        return Finding::ok(check, TOO_FEW_SAMPLES);
+        return unmeasured(check, TOO_FEW_SAMPLES);
     };
     let longest = split.longest();
     let node = longest.node.map(|node| format!(", waiting for {node}"));
@@ -217,10 +225,17 @@ pub(super) fn end_to_end(run: Option<&Run>, slo: Option<Objective>) -> Option<Fi
     };
     let [p50, p99, max] =
         [run.p50_us, run.p99_us, run.max_us].map(|span| span.map_or("n/a".into(), us));
-    let seen = format!("p50 {p50}, p99 {p99}, max {max} of {} appends", run.acked);
+    let mark = run.response.p99_us.map_or("~", |_| "");
+    let seen = format!(
+        "p50 {p50}, p99 {mark}{p99}, max {max} of {} appends",
+        run.acked
+    );
     let found = Finding::ok("end_to_end", seen);
     Some(match slo.map(|slo| (slo, slo.missed_by(run))) {
-        None => found,
+        None => match &run.invalid {
+            Some(why) => found.problem(State::Warn, why, "lower --rate, or use an idle client"),
+            None => found,
+        },
         Some((slo, None)) => Finding::ok("end_to_end", format!("{}; meets {slo}", found.finding)),
         Some((_, Some(why))) => found.problem(
             State::Bad,
@@ -293,8 +308,21 @@ mod tests {
     }
 
     #[test]
+    fn nothing_is_ok_without_a_measurement() {
+        let mut survey = survey(&led());
+        survey.nodes.iter_mut().for_each(|it| it.rtt_us.clear());
+        let found = [
+            disk(&[]),
+            network(&survey, Some(Nanos(1))),
+            processor(None),
+            replication(&survey, None),
+            bottleneck("bottleneck", None),
+        ];
+        assert_eq!(found.map(|it| it.state), [State::Warn; 5]);
+    }
+
+    #[test]
     fn disk_is_slow_in_absolute_or_relative_terms() {
-        assert_eq!(disk(&[]).state, State::Ok);
         let healthy = disk(&disks([200.0, 590.0]));
         assert_eq!((healthy.state, healthy.cause), (State::Ok, None));
         let one = disk(&disks([200.0, 610.0]));
@@ -318,7 +346,8 @@ mod tests {
 
         let leader = answers[0].status.as_mut().unwrap();
         leader.progress[1].lag_bytes = LAG_SIZE_MAX;
-        assert_eq!(replication(&survey(&answers), None).state, State::Ok);
+        let found = replication(&survey(&answers), Some(&breakdown(30.0)));
+        assert_eq!(found.state, State::Ok);
         let leader = answers[0].status.as_mut().unwrap();
         leader.progress[1].lag_bytes = 2 * LAG_SIZE_MAX;
         let behind = replication(&survey(&answers), Some(&breakdown(30.0)));
