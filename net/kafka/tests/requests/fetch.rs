@@ -63,7 +63,7 @@ fn the_session_epoch_alone_says_whether_a_fetch_is_full() {
 }
 
 #[test]
-fn a_session_lists_only_news_and_a_record_ends_its_wait_after_a_quiet_time() {
+fn a_session_lists_only_news_and_enough_records_end_its_wait_after_a_quiet_time() {
     let broker = Broker::shared();
     let [mut writer, mut reader] = [(); 2].map(|()| broker.connect());
     writer.create("quiet", 4, 1, &[]);
@@ -83,14 +83,17 @@ fn a_session_lists_only_news_and_a_record_ends_its_wait_after_a_quiet_time() {
         let request = next.clone().with_session_epoch(epoch);
         assert_eq!(reader.call(12, &request.with_max_wait_ms(1)).responses, []);
     }
-    next.session_epoch = 6;
+    (next.session_epoch, next.min_bytes) = (6, 1500);
     let began = Instant::now();
     reader.send(12, &next);
-    writer.produce("quiet", 2, record("x"));
+    for index in 1..4 {
+        writer.produce("quiet", index, record(vec![0; 500]));
+    }
     let response = reader.receive::<FetchRequest>(12).unwrap();
     let told = response.responses[0].partitions.iter();
     let told = Vec::from_iter(told.map(|it| (it.partition_index, records(it).len())));
-    assert_eq!((told, began.elapsed().as_secs() < 25), (vec![(2, 1)], true));
+    assert_eq!(told, [(1, 1), (2, 1), (3, 1)]);
+    assert!(began.elapsed().as_secs() < 25);
 
     let code = reader.call(12, &next).error_code;
     assert_eq!(code, Code::InvalidFetchSessionEpoch.code());

@@ -55,6 +55,8 @@ pub(crate) struct Fetched {
     pub(crate) records: Vec<Slices>,
     /// It lacks `__consumer_offsets`, which comes last.
     sources: Vec<Source>,
+    /// The alarm has ended its wait for more records.
+    pub(crate) is_interrupted: bool,
 }
 
 /// The state of one connection.
@@ -144,7 +146,7 @@ impl<'a> Fetcher<'a> {
             .partitions
             .iter()
             .position(|it| Some(it.group) == self.resume_at);
-        response
+        let is_interrupted = response
             .fill(first.unwrap_or(0), request.size_min, deadline, alarm)
             .await;
         if response.lacks_memory && response.size == 0 && request.size_min > 0 {
@@ -196,6 +198,7 @@ impl<'a> Fetcher<'a> {
             response,
             records,
             sources,
+            is_interrupted,
         }
     }
 }
@@ -262,14 +265,15 @@ impl Response<'_> {
         Ok(it)
     }
 
-    /// Reads, starting with the partition at `first`, and waits until there are `size_min` bytes.
+    /// Reads, starting with the partition at `first`, and waits until there are `size_min` bytes. Returns
+    /// whether the alarm came first.
     async fn fill(
         &mut self,
         first: usize,
         size_min: usize,
         deadline: Instant,
         alarm: Option<&Alarm>,
-    ) {
+    ) -> bool {
         let (tails, will_wait) = (
             self.cluster.tails(),
             size_min > 0 && Instant::now() < deadline,
@@ -289,9 +293,9 @@ impl Response<'_> {
         loop {
             self.read_all(&unread).await;
             self.describe_cold(&unread, deadline).await;
-            let is_over = Instant::now() >= deadline || alarm.is_some_and(Alarm::has_rung);
-            if self.is_final || self.size >= size_min || is_over {
-                return;
+            let is_done = self.is_final || self.size >= size_min || Instant::now() >= deadline;
+            if is_done || alarm.is_some_and(Alarm::has_rung) {
+                return !is_done;
             }
             // A partition without a poll to wait for is read again, which starts one.
             let subscribe = |at: &mut usize| {

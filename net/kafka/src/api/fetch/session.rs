@@ -121,9 +121,14 @@ impl Session {
         }
     }
 
-    /// The partitions to read now. Parking needs a request that waits, and that any record ends.
+    /// Makes the next read a sweep, which no alarm interrupts.
+    pub(crate) fn wake_all(&mut self) {
+        self.swept_at = None;
+    }
+
+    /// The partitions to read now. Parking needs a request that waits.
     pub(crate) fn due(&mut self, request: &Fetch, now: Instant) -> ByPartition<Position, TopicRef> {
-        let allows_parking = request.size_min == 1 && !request.wait.is_zero();
+        let allows_parking = request.size_min > 0 && !request.wait.is_zero();
         let is_sweep = !allows_parking || self.swept_at.is_none_or(|at| now >= at + SWEEP_INTERVAL);
         self.may_park = is_sweep && allows_parking;
         if is_sweep {

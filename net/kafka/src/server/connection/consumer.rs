@@ -17,6 +17,8 @@ use crate::wire::request::Fetch;
 /// The epochs of requests that list all partitions. Both end the session that the request names.
 const OPENING_EPOCH: i32 = 0;
 const CLOSING_EPOCH: i32 = -1;
+/// How often a request starts again for a parked partition, before it wakes them all.
+const RESTART_COUNT_MAX: usize = 4;
 
 pub(super) struct Consumer<'a> {
     broker: &'a Broker,
@@ -57,7 +59,7 @@ impl<'a> Consumer<'a> {
         }
         let deadline = Instant::now() + request.wait.min(WAIT_MAX);
         let mut records = broker.budget.records.charge(&user.owner, 0);
-        loop {
+        for restart_count in 0.. {
             let (now, mut topics) = (Instant::now(), std::mem::take(&mut request.topics));
             if let Some(session) = &mut session {
                 topics = session.due(&request, now);
@@ -71,6 +73,14 @@ impl<'a> Consumer<'a> {
             let alarm = session.as_ref().and_then(|it| it.alarm());
             fetched = fetch_with_view(&mut self.fetcher, user, due, alarm, &mut records).await;
             let Some(session) = &mut session else { break };
+            if fetched.is_interrupted {
+                fetched = Fetched::default();
+                records.set(0);
+                if restart_count >= RESTART_COUNT_MAX {
+                    session.wake_all();
+                }
+                continue;
+            }
             session.filter(&mut fetched, |source, next, alarm, number| {
                 broker.cluster.tails().park(source, next, alarm, number)
             });

@@ -152,9 +152,11 @@ fn a_sweep_finds_an_error_and_every_response_repeats_it() {
 }
 
 #[test]
-fn a_request_for_more_than_one_byte_reads_all_partitions() {
+fn only_a_request_that_does_not_wait_reads_all_partitions() {
     let mut world = World::quiet();
     world.size_min = 1000;
+    assert_eq!((world.fetch(&[], &[]), world.read.len()), (vec![], 0));
+    world.size_min = 0;
     assert_eq!((world.fetch(&[], &[]), world.read.len()), (vec![], COUNT));
 }
 
@@ -199,7 +201,7 @@ fn every_response_has_the_records_of_exactly_the_partitions_that_lag() {
                 0 => forgotten.extend(positions[at].take().map(|_| at)),
                 1 => moved.push((at, random.i64(0..=world.ends[at]))),
                 2 => world.append(at),
-                3 => world.size_min = 1 + usize::from(random.u8(..5) == 0),
+                3 => world.size_min = random.usize(..5),
                 4 => world.now += SWEEP_INTERVAL,
                 _ => moved.push((at, world.ends[at])),
             }
