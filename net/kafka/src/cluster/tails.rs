@@ -192,7 +192,9 @@ impl Tails {
         from: u64,
         end: u64,
     ) -> Option<(Page, bool)> {
-        let mut waiting = request(end, POLL_SIZE, Isolation::Uncommitted);
+        // Behind an open transaction, only the bounds are of use.
+        let size = if from < end { 1 } else { POLL_SIZE };
+        let mut waiting = request(end, size, Isolation::Uncommitted);
         waiting.wait = POLL_WAIT;
         let mut page = self.read(log, source, waiting).await.ok()?;
         if source.isolation == Isolation::Committed && (from < end || page.has_transactions()) {
@@ -200,7 +202,10 @@ impl Tails {
                 return Some((page, false));
             }
             let stable = request(from, POLL_SIZE, source.isolation);
-            page = self.read(log, source, stable).await.ok()?;
+            page = match from == end && page.bounds.stable_end == page.bounds.end {
+                true => self.client.isolate(page, stable).await.ok()?,
+                false => self.read(log, source, stable).await.ok()?,
+            };
         }
         // Each consumer reads a large record itself, within the memory budget.
         page.fragments().is_none().then_some(())?;

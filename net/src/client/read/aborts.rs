@@ -18,23 +18,26 @@ impl Client {
         request: ReadRequest,
     ) -> impl Future<Output = Result<Page, FetchError>> + Send + use<> {
         let (client, read) = (self.clone(), self.read_stored(log, request));
-        async move {
-            let mut page = read.await?;
-            if request.isolation == Isolation::Committed
-                && let Some(stability) = page.stability.clone()
-            {
-                let outline = page.outline()?;
-                let wait = match request.fails_fast {
-                    true => Duration::ZERO,
-                    false => client.shared().calls.timeout,
-                };
-                let mut search = AbortSearch::new(log, &outline, &stability);
-                Box::pin(client.find_aborts(log, &mut search, wait)).await?;
-                page.aborted = search.finish();
-                page.hidden = outline.hidden(&page.aborted);
-            }
-            Ok(page)
+        async move { client.isolate(read.await?, request).await }
+    }
+
+    /// Does that for a page whose records are all below its stable end.
+    #[doc(hidden)]
+    pub async fn isolate(&self, mut page: Page, request: ReadRequest) -> Result<Page, FetchError> {
+        if request.isolation == Isolation::Committed
+            && let Some(stability) = page.stability.clone()
+        {
+            let outline = page.outline()?;
+            let wait = match request.fails_fast {
+                true => Duration::ZERO,
+                false => self.shared().calls.timeout,
+            };
+            let mut search = AbortSearch::new(page.log, &outline, &stability);
+            Box::pin(self.find_aborts(page.log, &mut search, wait)).await?;
+            page.aborted = search.finish();
+            page.hidden = outline.hidden(&page.aborted);
         }
+        Ok(page)
     }
 
     /// Each read waits for the archive for up to `wait`.
