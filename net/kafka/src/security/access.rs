@@ -51,9 +51,6 @@ impl Proof {
         principal: &Principal,
     ) -> Option<&'static str> {
         let (current, used) = match (self, principal) {
-            (Self::Certificate(it), _) if it.has_lapsed(clock::agreed_date()) => {
-                return Some("its certificate has expired");
-            }
             (Self::Certificate(it), _) if security.has_lost_ca(it) => {
                 return Some("its certificate's CA is no longer trusted");
             }
@@ -184,8 +181,19 @@ impl User {
     pub(crate) fn flaw(&self) -> Option<&'static str> {
         match *self.principal {
             Principal::Anonymous => None,
+            _ if self.check_expiry() => Some("its certificate has expired"),
             _ => self.flaw_in(&self.security.policy()),
         }
+    }
+
+    /// Whether its certificate has expired. The clock is read for each request and after a wait for records.
+    /// The checks of rights, of which a request can need thousands, use that result.
+    fn check_expiry(&self) -> bool {
+        let (proof, is_outdated) = &*self.proof;
+        let has_expired =
+            matches!(proof, Proof::Certificate(it) if it.has_lapsed(clock::agreed_date()));
+        is_outdated.fetch_or(has_expired, Ordering::Relaxed);
+        has_expired
     }
 
     fn flaw_in(&self, policy: &Policy) -> Option<&'static str> {
@@ -219,12 +227,14 @@ impl User {
             self.security.policy(),
             once(&self.principal).chain(&self.alias),
         );
-        self.flaw_in(&policy).is_none() && names.any(|it| test(&policy, it))
+        let is_valid = !self.must_log_in_again() && self.flaw_in(&policy).is_none();
+        is_valid && names.any(|it| test(&policy, it))
     }
 
     /// Call it between reading records and checking the right to them. Clients retry after its error.
     pub(crate) async fn await_revocations(&self) -> Result<(), Code> {
         let is_current = self.security.await_revocations(&self.principal).await;
+        self.check_expiry();
         is_current.then_some(()).ok_or(Code::NotLeaderOrFollower)
     }
 
