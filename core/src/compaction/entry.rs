@@ -7,6 +7,7 @@ use super::marks::Marks;
 use super::records::Records;
 use super::run::{Attempt, Goal, RECORD_OVERHEAD_MAX};
 use crate::client::{Message, StoredMessage};
+use crate::limits::RECORD_SIZE_MAX;
 
 /// An entry is split into two records, because a chunk with a largest record exceeds the record limit.
 pub(super) const RECORD_COUNT: u64 = 2;
@@ -81,6 +82,7 @@ impl Chunk {
         for number in [attempt.base, goal.lag_min_ms, goal.tombstone_ms]
             .into_iter()
             .chain(offsets)
+            .chain([self.end(), self.size() as u64])
         {
             put_number(&mut key, number);
         }
@@ -126,14 +128,19 @@ impl Manifest {
 
 impl Entry {
     pub(super) fn decode([first, second]: &[Message; 2]) -> Option<Self> {
-        let halves = [first.value.as_deref()?, second.value.as_deref()?];
-        let bytes = Bytes::from(halves.concat());
-        let (mut input, key) = (Input(&bytes), first.key.as_deref().map(Input));
+        let bytes = match (first.value.as_ref()?, second.value.as_deref()?) {
+            (whole, []) => whole.clone(),
+            (first, second) => [first, second].concat().into(),
+        };
+        let (mut input, mut key) = (Input(&bytes), first.key.as_deref().map(Input));
         match input.0.try_get_u8().ok()? {
             CHUNK => Some(Self::Chunk {
                 manifest_at: input.optional()?,
-                attempt: key.and_then(|mut it| it.attempt()),
-                records: Records::parse(bytes.slice_ref(input.0))?,
+                attempt: key.as_mut().and_then(Input::attempt),
+                records: Records::parse(
+                    bytes.slice_ref(input.0),
+                    key.and_then(|mut it| it.chunk_end(bytes.len())),
+                )?,
             }),
             MANIFEST => (input.manifest(key).filter(|_| input.0.is_empty())).map(Self::Manifest),
             _ => None,
@@ -148,7 +155,9 @@ pub(super) fn is_manifest(first: &[u8]) -> bool {
 
 fn split(key: Option<Vec<u8>>, bytes: Vec<u8>) -> [Message; 2] {
     let mut first = Bytes::from(bytes);
-    let second = first.split_off(first.len() / 2);
+    // A reader has to join two parts, which copies them.
+    let at = (first.len() / 2).max(RECORD_SIZE_MAX / 2);
+    let second = first.split_off(at.min(first.len()));
     let mut first = Message::new(first);
     first.key = key.map(Bytes::from);
     [first, Message::new(second)]
@@ -246,6 +255,11 @@ impl<'a> Input<'a> {
                 tombstone_end: self.bounded()?,
             },
         })
+    }
+
+    /// The offset after a chunk's last record, if the key is for a chunk of this size.
+    fn chunk_end(&mut self, size: usize) -> Option<u64> {
+        (self.bounded()).filter(|_| self.number() == Some(size as u64))
     }
 
     fn manifest(&mut self, key: Option<Self>) -> Option<Manifest> {

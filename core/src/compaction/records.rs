@@ -65,18 +65,19 @@ fn read<'a>(input: &mut Input<'a>, offset: u64) -> Option<Record<'a>> {
 }
 
 impl Records {
-    /// `None` if the bytes are malformed.
-    pub(super) fn parse(bytes: Bytes) -> Option<Self> {
+    /// `None` if the bytes are malformed. If the cleaner has stated their `end`, the block's checksum vouches
+    /// for them, and they are not scanned.
+    pub(super) fn parse(bytes: Bytes, end: Option<u64>) -> Option<Self> {
         let mut input = Input(&bytes);
         let first = read(&mut input, 0)?.offset;
         let mut last = first;
-        while !input.0.is_empty() {
+        while end.is_none() && !input.0.is_empty() {
             last = read(&mut input, last)?.offset;
         }
         Some(Self {
             bytes,
             base: 0,
-            offsets: first..last + 1,
+            offsets: first..end.unwrap_or(0).max(last + 1),
         })
     }
 
@@ -156,10 +157,15 @@ mod tests {
         });
         let mut chunk = Chunk::new(None, 3);
         all.iter().for_each(|it| chunk.push(it));
-        let Some(Entry::Chunk { records, .. }) = Entry::decode(&chunk.finish(&Attempt::default()))
-        else {
+        let stored = chunk.finish(&Attempt::default());
+        let Some(Entry::Chunk { records, .. }) = Entry::decode(&stored) else {
             panic!("it is a chunk");
         };
+        let whole = stored[0].value.as_ref().unwrap();
+        assert_eq!(records.bytes.as_ptr(), whole[2..].as_ptr(), "it is copied");
+        // Older releases split every chunk, and do not state its end.
+        let older = Entry::decode(&[whole.slice(..9), whole.slice(9..)].map(Message::new));
+        assert!(matches!(older, Some(Entry::Chunk { records: it, .. }) if it == records));
         let bounds = [0, 3, 4, 5, 9, 10, 200, 201];
         for range in bounds
             .into_iter()

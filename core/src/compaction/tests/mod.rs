@@ -595,7 +595,7 @@ fn the_layout_is_stable_and_damaged_entries_do_not_panic() {
     manifest.appended.add(302, 9);
     let entries = [chunk.finish(&attempt), manifest.encode()];
     let keys: [&[u8]; 2] = [
-        b"\xae\x02\x07\0\0\0\x06\x02\x03\xae\x02\xad\x02\x01",
+        b"\xae\x02\x07\0\0\0\x06\x02\x03\xae\x02\xad\x02\x01\xad\x02\x16",
         b"\xae\x02\x07\0\0\0\x05\x16",
     ];
     let golden: [&[u8]; 2] = [
@@ -608,7 +608,7 @@ fn the_layout_is_stable_and_damaged_entries_do_not_panic() {
         entries.each_ref().map(|it| it[0].key.clone().unwrap()),
         keys
     );
-    let records = Records::parse(golden[0][2..].into()).unwrap();
+    let records = Records::parse(golden[0][2..].into(), None).unwrap();
     assert_eq!(Vec::from_iter(records.messages()), [record]);
     let chunk = Entry::Chunk {
         manifest_at: Some(4),
