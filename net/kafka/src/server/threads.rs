@@ -114,9 +114,12 @@ impl Thread {
         let sockets = sockets.into_iter().map(tokio::net::TcpListener::from_std);
         let sockets = runtime.block_on(async { sockets.collect::<Result<_, _>>() })?;
         on_start();
-        LocalSet::new().block_on(&runtime, self.serve(sockets));
+        // A set polls its main future whenever any of its tasks wakes, so that future only waits.
+        let tasks = LocalSet::new();
+        let ended = tasks.block_on(&runtime, tasks.spawn_local(self.serve(sockets)));
+        drop(tasks);
         runtime.shutdown_background();
-        Ok(())
+        Ok(ended?)
     }
 
     async fn serve(mut self, sockets: Vec<tokio::net::TcpListener>) {
