@@ -8,6 +8,7 @@ use kafka_protocol::messages::{DeleteTopicsRequest, FetchRequest, ListOffsetsReq
 use kafka_protocol::records::Record;
 use ringwood_testing::eventually;
 use ringwood_testing::kafka::member::Member;
+use ringwood_testing::kafka::transaction::begin;
 use ringwood_testing::kafka::{commits, fetch, produce, record, records, text};
 
 use crate::Broker;
@@ -238,6 +239,38 @@ fn the_segment_size_is_the_granularity_of_retention() {
         start >= 35
     });
     assert!(start <= 51, "{start}");
+}
+
+/// It has its own node, because it counts all reads.
+#[test]
+fn only_what_is_sent_is_read_and_only_once() {
+    let broker = Broker::start();
+    let commit = begin(broker.listener.advertised(), "once");
+    let [mut writer, mut reader] = [(); 2].map(|()| broker.connect());
+    assert_eq!(writer.call(3, &commit).error_code, 0);
+    let tail = |offset| fetch("t", &[offset], 1 << 20).with_isolation_level(1);
+    reader.call(12, &tail(1));
+    for offset in 2..12 {
+        reader.call(12, &tail(offset).with_max_wait_ms(1));
+        reader.send(12, &tail(offset));
+        writer.produce("t", 0, record(vec![0; 50_000]));
+        reader.receive::<FetchRequest>(12).unwrap();
+    }
+    let tail_size = broker.read_size();
+    writer.create("full", 16, 1, &[]);
+    for index in 0..16 {
+        writer.produce("full", index, record(vec![0; 100_000]));
+    }
+    reader.call(
+        12,
+        &fetch("full", &[0; 16], 101_000).with_max_bytes(850_000),
+    );
+    let counts = (
+        tail_size / 50_000,
+        (broker.read_size() - tail_size) / 100_000,
+    );
+    // A poll can get a record before its consumer waits for it.
+    assert!(matches!(counts, (10..20, 8)), "{counts:?}");
 }
 
 /// It has its own node, because it uses up the memory for records.

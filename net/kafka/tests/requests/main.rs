@@ -18,7 +18,7 @@ use tempfile::TempDir;
 /// A node with two listener threads, and the topics `t` and `u`. The fields are dropped in this order.
 struct Broker {
     listener: Listener,
-    _cluster: Cluster,
+    cluster: Cluster,
     _dir: TempDir,
 }
 
@@ -51,9 +51,22 @@ impl Broker {
         });
         Self {
             listener,
-            _cluster: cluster,
+            cluster,
             _dir: dir,
         }
+    }
+
+    /// The bytes that the shards have returned to readers.
+    fn read_size(&self) -> u64 {
+        let observer = self.cluster.nodes()[0].as_ref().unwrap().observer();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        let node = runtime.unwrap().block_on(observer.observe()).unwrap();
+        node.shards
+            .iter()
+            .map(|it| it.state.counters.read_bytes)
+            .sum()
     }
 
     fn connect(&self) -> Raw {

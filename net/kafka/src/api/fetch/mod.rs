@@ -15,6 +15,7 @@ use kafka_protocol::messages::fetch_response::FetchableTopicResponse;
 use ringwood_core::bugs::{self, Bug};
 use ringwood_core::client::{Fragments, Isolation, Part};
 use ringwood_core::id::GroupId;
+use ringwood_core::limits::FETCH_SIZE_MAX;
 use ringwood_net::client::{Ends, FetchError, Page};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
@@ -39,7 +40,8 @@ use crate::wire::{Code, batch, code_of, text};
 pub(crate) const MEMORY_DIVISOR: usize = 8;
 /// The most that a first record takes of the reserve for small records.
 const SMALL_RECORD_SIZE_MAX: usize = 2 << 20;
-/// Partitions that one request reads at a time.
+/// Partitions that one request reads at a time. Beyond the least, only while all their records would fit.
+const PARALLEL_COUNT_MIN: usize = 4;
 const PARALLEL_COUNT_MAX: usize = 16;
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long a partition that has a quorum, but does not answer, may delay the others.
@@ -381,12 +383,16 @@ impl Response<'_> {
             while reads.len() < PARALLEL_COUNT_MAX
                 && let Some(&at) = positions.peek()
             {
+                let (it, room) = (&self.partitions[at], self.room());
+                let coming_size = (reads.len() + 1) * it.size_max.min(FETCH_SIZE_MAX as usize);
+                if reads.len() >= PARALLEL_COUNT_MIN && self.size <= room && coming_size > room {
+                    break;
+                }
                 let slot = match reads.is_empty() {
                     true => slots.acquire().await.ok(),
                     false => slots.try_acquire().ok(),
                 };
                 let Some(slot) = slot else { break };
-                let it = &self.partitions[at];
                 let partition = Partition::new(cluster.client(), &it.log, it.group);
                 // A response that is nearly full needs only the partition's end. Before a consumer is sent
                 // to a replica, a small read checks its offset.
@@ -400,7 +406,7 @@ impl Response<'_> {
                     };
                     let request = request(it.next, size, self.isolation);
                     let read = (cluster.tails()).read(&it.log, it.source(self.isolation), request);
-                    Either::Right(read.map_ok(Either::Right))
+                    Either::Right(Box::pin(read).map_ok(Either::Right))
                 };
                 reads.push_back((at, timeout_at(Instant::now() + READ_TIMEOUT, read), slot));
                 positions.next();
@@ -415,7 +421,7 @@ impl Response<'_> {
                     Either::Right(page)
                         if page.fragments().is_some_and(|it| self.reserve(at, it)) =>
                     {
-                        Either::Right(partition.complete(page).await?)
+                        Either::Right(Box::pin(partition.complete(page)).await?)
                     }
                     read => read,
                 })
@@ -533,8 +539,8 @@ impl Response<'_> {
 
     fn on_full(&mut self, at: usize) {
         let it = &self.partitions[at];
-        let is_own_limit =
-            self.memory.available() / MEMORY_DIVISOR < self.size_max && self.room() < it.size_max;
+        let is_own_limit = self.memory.available() / MEMORY_DIVISOR < self.size_max
+            && self.room() < it.size_max.max(self.size);
         let end = it.offsets.map(|it| it.readable_end(self.isolation));
         if is_own_limit && it.records.is_empty() && end > Some(it.next) {
             self.left_out.get_or_insert(it.group);

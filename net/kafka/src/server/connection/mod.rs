@@ -441,7 +441,7 @@ impl Connection<'_> {
                     let answer = async {
                         if let Some(bytes) = bytes
                             && let Some(frame) =
-                                broker.relay(&header, &bytes, self.peer, &user).await
+                                Box::pin(broker.relay(&header, &bytes, self.peer, &user)).await
                         {
                             return frame.map(Slices::from);
                         }
@@ -480,11 +480,9 @@ impl Connection<'_> {
         charge: &mut Charge,
     ) -> Option<Slices> {
         let Query::Fetch(mut request) = query else {
-            return self
-                .broker
-                .route(header, self.peer, query, user)
-                .await
-                .map(Slices::from);
+            // Unboxed, its large state would be copied for each fetch too.
+            let frame = Box::pin(self.broker.route(header, self.peer, query, user));
+            return frame.await.map(Slices::from);
         };
         // A consumer that is sent to a broker that it cannot reach would never get a record.
         if !self.broker.cluster.survey().is_everywhere(&self.port.name) {
