@@ -83,8 +83,8 @@ pub(crate) struct FileRead {
     file: File,
     /// `None` for a file that is not a segment.
     segment: Option<Segment>,
-    /// The segment's spans, if it has any, the directory of their files, and whether the page cache has those.
-    spans: Option<(Spans, Arc<Directory>, bool)>,
+    /// The segment's spans, if it has any, the directory of their files, and those files that the page cache has.
+    spans: Option<(Spans, Arc<Directory>, Vec<u64>)>,
     /// The shared file that was opened last; `None` in it if that file does not exist.
     shared: Option<(u64, Option<File>)>,
     /// The positions that `result` still lacks.
@@ -115,8 +115,8 @@ impl FileRead {
         }
     }
 
-    pub(crate) fn set_spans(&mut self, spans: Spans, directory: &Arc<Directory>, is_cached: bool) {
-        self.spans = (!spans.is_empty()).then(|| (spans, Arc::clone(directory), is_cached));
+    pub(crate) fn set_spans(&mut self, spans: Spans, directory: &Arc<Directory>, cached: Vec<u64>) {
+        self.spans = (!spans.is_empty()).then(|| (spans, Arc::clone(directory), cached));
     }
 
     /// The file, position and size that a part must read next; `None` if it needs no read.
@@ -254,7 +254,7 @@ impl FileRead {
             Some(InPacks::From(next)) => (end, is_padded) = (end.min(next), true),
             Some(InPacks::Nowhere) | None => {}
         }
-        if let Some((spans, directory, is_cached)) = &self.spans
+        if let Some((spans, directory, cached)) = &self.spans
             && let Some(span) = spans.get(spans.partition_point(|it| it.range().end <= start))
         {
             is_padded = true;
@@ -264,7 +264,8 @@ impl FileRead {
                 end = end.min(span.range().end);
                 if self.shared.as_ref().is_none_or(|it| it.0 != span.file) {
                     self.opened_count += 1;
-                    self.shared = Some((span.file, directory.open_shared(span.file, *is_cached)?));
+                    let file = directory.open_shared(span.file, cached.contains(&span.file))?;
+                    self.shared = Some((span.file, file));
                 }
                 // Without the shared file, the span has been copied into the segment's own file.
                 if let Some((_, Some(file))) = &self.shared {

@@ -5,6 +5,7 @@
 //! shard sees the others as corruption.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use ringwood_core::id::Nanos;
 use ringwood_core::shard::{Event, LoadId, ReadBuffer, Source};
@@ -15,6 +16,7 @@ use crate::ring::{IoError, Outcome, Ring};
 
 /// Delay before a deferred read is retried. The shard bounds the number of reads.
 const RETRY_DELAY: Nanos = Nanos::from_millis(20);
+const WARNING_INTERVAL: Nanos = Nanos::from_millis(60_000);
 
 /// A read requested by the shard.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +34,7 @@ pub(crate) struct Reads {
     deferred: Vec<Read>,
     /// When to retry the deferred reads.
     retry_at: Option<Nanos>,
+    warn_at: Nanos,
 }
 
 impl Reads {
@@ -66,8 +69,14 @@ impl EventLoop {
                 let mut progress = FileRead::new(file, segment, read.position, read.size);
                 if let Some(spans) = spans.flatten() {
                     let first = spans.partition_point(|it| it.range().end <= read.position);
-                    let is_cached = self.files.shared.prefetch.on_read(now, &spans[first..]);
-                    progress.set_spans(spans, &self.files.directory, is_cached);
+                    let (prefetch, end) = (
+                        &mut self.files.shared.prefetch,
+                        read.position + read.size as u64,
+                    );
+                    let Some(cached) = prefetch.on_read(now, &spans[first..], end) else {
+                        return self.reads.defer(now, read);
+                    };
+                    progress.set_spans(spans, &self.files.directory, cached);
                 }
                 self.advance_read(now, read, progress);
             }
@@ -86,7 +95,23 @@ impl EventLoop {
                 }
                 self.reads.in_flight.insert(read.load, (read, progress));
             }
-            Err(_) => self.reads.defer(now, read),
+            Err(error) => {
+                if error.shortage().is_none() {
+                    self.warn_of_waiting_read(
+                        now,
+                        format!("opening a shared file or a pack: {error}"),
+                    );
+                }
+                self.reads.defer(now, read);
+            }
+        }
+    }
+
+    fn warn_of_waiting_read(&mut self, now: Nanos, cause: impl Display) {
+        if self.reads.warn_at <= now {
+            self.reads.warn_at = now.after(WARNING_INTERVAL);
+            self.notices
+                .report(format!("a read is waiting, and will be retried: {cause}"));
         }
     }
 
@@ -109,9 +134,15 @@ impl EventLoop {
         }
     }
 
-    /// Retries the deferred reads, if they are due or a segment's spans have been read.
+    /// Retries the deferred reads, if they are due or a worker has read something for them.
     pub(crate) fn retry_reads(&mut self, now: Nanos) {
-        if self.files.shared.take_loaded() || self.reads.retry_at.is_some_and(|at| at <= now) {
+        let loaded = self.files.shared.take_loaded(now);
+        if let Err(error) = &loaded
+            && error.shortage().is_none()
+        {
+            self.warn_of_waiting_read(now, error);
+        }
+        if loaded.unwrap_or(false) || self.reads.retry_at.is_some_and(|at| at <= now) {
             self.reads.retry_at = None;
             for read in std::mem::take(&mut self.reads.deferred) {
                 self.read(now, read);

@@ -28,7 +28,7 @@ type Step = (Result<Next, DiskError>, Usage);
 pub(crate) struct SharedWorkers {
     pub(crate) files: Arc<SharedFiles>,
     pub(crate) prefetch: Prefetch,
-    loader: Worker<Segment, (Segment, bool)>,
+    loader: Worker<Segment, (Segment, Result<Spans, DiskError>)>,
     loading: BTreeSet<Segment>,
     /// Takes the bytes that a step may copy.
     maintainer: Worker<u64, Step>,
@@ -47,12 +47,7 @@ impl SharedWorkers {
     ) -> std::io::Result<Self> {
         let prefetch = Prefetch::start(directory.path().into(), waker.clone())?;
         let (own_directory, own_files) = (Arc::clone(directory), Arc::clone(files));
-        let load = move |segment| {
-            (
-                segment,
-                own_files.load(&own_directory.shared(), segment).is_ok(),
-            )
-        };
+        let load = move |segment| (segment, own_files.load(&own_directory.shared(), segment));
         let (directory, own_files) = (Arc::clone(directory), Arc::clone(files));
         let maintain = move |copy_size| {
             let next = directory.space().and_then(|space| {
@@ -82,12 +77,12 @@ impl SharedWorkers {
         spans
     }
 
-    /// Whether any spans have been read since the last call.
-    pub(crate) fn take_loaded(&mut self) -> bool {
-        let mut has_any = false;
-        while let Some((segment, is_loaded)) = self.loader.take() {
+    /// Whether any spans or a shared file have been read since the last call.
+    pub(crate) fn take_loaded(&mut self, now: Nanos) -> Result<bool, DiskError> {
+        let mut has_any = Ok(self.prefetch.take_fetched(now));
+        while let Some((segment, spans)) = self.loader.take() {
             self.loading.remove(&segment);
-            has_any |= is_loaded;
+            has_any = has_any.and(spans).map(|_| true);
         }
         has_any
     }
