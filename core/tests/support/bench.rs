@@ -14,6 +14,7 @@ use ringwood_core::log::block::{BlockHeader, blocks};
 use ringwood_core::log::ring::Ring;
 use ringwood_core::log::segment::SegmentHeader;
 use ringwood_core::shard::{Effect, Input, Shape};
+use ringwood_core::topology::Level;
 
 use super::block::header_of;
 use super::node::TURN;
@@ -64,8 +65,19 @@ impl Bench {
     }
 
     pub(crate) fn with_logs(log_count: u32, shape: Shape) -> Self {
+        Self::of(Node::new(0, 3, log_count, Disk::new(shape.ring), shape))
+    }
+
+    /// The only voter of its logs. The scripted peers do not speak the protocol of later levels.
+    pub(crate) fn alone(log_count: u32, shape: Shape, level: Level) -> Self {
+        let mut node = Node::new(0, 1, log_count, Disk::new(shape.ring), shape);
+        node.enable_links(80, level);
+        Self::of(node)
+    }
+
+    fn of(node: Node) -> Self {
         let mut bench = Self {
-            node: Node::new(0, 3, log_count, Disk::new(shape.ring), shape),
+            node,
             peers: Peers {
                 write_time: TURN,
                 ..Peers::default()
@@ -79,6 +91,9 @@ impl Bench {
     /// Crashes and restarts the node, and gives it time to be elected.
     pub(crate) fn restart(&mut self) {
         self.restart_unconnected();
+        if self.config.voters.len() == 1 {
+            return self.turns(2_000);
+        }
         // Node 3 always completes one handshake, so that the node does not wait for it.
         self.connect(THIRD_DATA, 3, Lane::Data);
         self.connect(PEER, 2, Lane::Control);

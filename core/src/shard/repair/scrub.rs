@@ -143,6 +143,14 @@ impl Repair<'_> {
         self.repair.scrub.next_at = self.cx.now;
     }
 
+    /// A segment is damaged. If a shared file is the cause, the segments of many other logs are too.
+    pub(super) fn hasten_scrub(&mut self) {
+        let pass = self.repair.scrub.pass.as_ref();
+        if self.cx.topology.has_shared_files() && pass.is_none_or(|it| it.rate < SCRUB_RATE_MAX) {
+            self.request_scrub();
+        }
+    }
+
     fn begin_pass(&mut self, rate: u64) {
         self.repair.scrub.done_size = 0;
         self.repair.scrub.total_size = self.scrubbed_size();
@@ -171,6 +179,10 @@ impl Repair<'_> {
             // A periodic pass reads as slowly as its period allows.
             let rate = self.scrubbed_size() / (SCRUB_PERIOD.0 / 1_000_000_000);
             self.begin_pass(rate.clamp(SCRUB_RATE_MAX / 64, SCRUB_RATE_MAX));
+        }
+        if self.repair.rebuilds.is_backed_up() {
+            self.repair.scrub.next_at = now.after(YIELD_MAX);
+            return;
         }
         if self.reader.is_reading() || self.replicas.journal.is_writing() {
             let since = *self.repair.scrub.yields_since.get_or_insert(now);

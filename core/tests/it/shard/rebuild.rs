@@ -13,7 +13,7 @@ use crate::support::wire::record;
 use crate::support::{Bench, File};
 
 pub(super) const LOG: u32 = 1;
-const RECORD_SIZE: usize = 30_000;
+pub(super) const RECORD_SIZE: usize = 30_000;
 
 /// Returns a leader with a sealed segment 0, an active segment 1 and an empty cache, and its number
 /// of records.

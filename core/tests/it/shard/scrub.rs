@@ -2,10 +2,12 @@
 
 use ringwood_core::frame::code::BlockOutcome;
 use ringwood_core::limits::SECTOR_SIZE;
+use ringwood_core::topology::Level;
 
 use super::journal_fixture::corrupt;
-use super::rebuild::{LOG, cold, read_on};
+use super::rebuild::{LOG, RECORD_SIZE, cold, read_on};
 use crate::support::block::positions;
+use crate::support::{Bench, SHAPE};
 
 /// Selects the byte to corrupt, given a segment's bytes and the positions of its blocks.
 type Hit = fn(&[u8], &[usize]) -> usize;
@@ -84,4 +86,20 @@ fn unrepairable_damage_is_counted_once() {
     }
     assert_eq!(bench.damage(), (1, 0));
     assert_eq!(bench.alarms().len(), 1);
+}
+
+#[test]
+fn damage_that_a_reader_finds_starts_a_scrub_where_logs_share_files() {
+    for (level, count) in [(Level::V4, 1), (Level::V5, 2)] {
+        let mut bench = Bench::alone(2, SHAPE, level);
+        bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
+        bench.restart();
+        let at = positions(bench.segment(LOG, 0))[0] + 99;
+        bench.segment(LOG, 0)[at] ^= 1;
+        // No fetch reads a head.
+        bench.segment(LOG, 1)[SECTOR_SIZE + 20] ^= 1;
+        read_on(&mut bench, 0, 1);
+        bench.turns(3_000);
+        assert_eq!(bench.damage().0, count, "{level:?}");
+    }
 }

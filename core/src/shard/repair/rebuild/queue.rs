@@ -57,6 +57,11 @@ impl Rebuilds {
         }
     }
 
+    /// Whether a further segment would be dropped now, but can be queued soon.
+    pub(crate) fn is_backed_up(&self) -> bool {
+        self.current.is_some() && self.due.len() >= REPAIR_COUNT_MAX
+    }
+
     pub(crate) fn expedite(&mut self) {
         for task in &mut self.due {
             task.backoff = Backoff::default();
@@ -103,6 +108,7 @@ impl Repair<'_> {
             .rebuilds
             .due
             .push_back(RebuildTask::new(slot, number, byte));
+        self.hasten_scrub();
         self.advance_rebuilds();
     }
 
