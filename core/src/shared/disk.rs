@@ -6,11 +6,7 @@ use bytes::Bytes;
 
 use super::Span;
 use crate::id::GroupId;
-use crate::log::segment::span::{Segment, SpanList};
-
-/// A larger table or map is corrupt. No span has less than 2 KiB per extent, so both copies take a 128th of the
-/// data at most.
-const LIST_SIZE_MAX: u64 = 16 << 20;
+use crate::log::segment::span::{LIST_SIZE_MAX, Segment, SpanList};
 
 /// A file in a shard's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,14 +7,15 @@ use bytes::Bytes;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::{JOURNAL_FILE_SIZE, SECTOR_SIZE};
 use ringwood_core::log::segment::link::LinkMap;
+use ringwood_core::shared::{Name, ReadDisk};
 use rustix::fs::{AtFlags, FallocateFlags, OFlags};
 use rustix::io::Errno;
 
 use super::segments::relative_path;
 use super::split_read::read_around_errors;
 use super::{
-    Directory, DiskError, journal_name, make_blocking, read_plain, sync_directory, sync_file,
-    write_all,
+    Directory, DiskError, journal_name, make_blocking, read_plain, shared_path, sync_directory,
+    sync_file, write_all,
 };
 use crate::ring::{AlignedBuffer, File, IoError};
 
@@ -58,6 +59,25 @@ impl Directory {
             false => self.unlink(&spare_name(slot)),
         };
         is_linked
+    }
+
+    /// Restores the size of a journal file that was truncated under its other name. A file is shared only once it is
+    /// complete, so recovery takes the zeros for damage, which peers repair.
+    pub(super) fn extend_if_shared(&self, name: &str, size: u64) -> Result<(), DiskError> {
+        let stat = rustix::fs::statat(&self.fd, name, AtFlags::empty());
+        let Some(short) = stat.ok().filter(|it| (it.st_size as u64) < size) else {
+            return Ok(());
+        };
+        let is_it = |file| {
+            let stat =
+                rustix::fs::statat(&self.fd, shared_path(Name::Shared(file)), AtFlags::empty());
+            stat.is_ok_and(|it| (it.st_dev, it.st_ino) == (short.st_dev, short.st_ino))
+        };
+        if self.shared().shared_files()?.into_iter().any(is_it) {
+            rustix::fs::ftruncate(self.open_file(name, OFlags::RDWR)?, size)
+                .map_err(DiskError::io("extending", &self.path.join(name)))?;
+        }
+        Ok(())
     }
 
     /// The file reads as zeros. It is not filled while files are linked: that would write every byte twice.

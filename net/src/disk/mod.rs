@@ -261,6 +261,7 @@ impl Directory {
     pub fn open_journal(&self, count: u32, size: u64) -> Result<Vec<File>, DiskError> {
         let open = |slot| {
             let name = journal_name(slot);
+            self.extend_if_shared(&name, size)?;
             self.check_size(&name, size)?;
             self.open_file(&name, OFlags::RDWR).inspect(reserve)
         };

@@ -309,6 +309,13 @@ fn a_hot_log_keeps_its_journal_files_as_segments() {
         watched: "shared",
     });
     campaign.repair(".journal");
+    // The newest shared file is usually still a journal file.
+    campaign.cycle(&[], Duration::ZERO, false);
+    campaign.damage(".journal", |file| {
+        _ = succeed(command("truncate", "-s 1M").arg(file), "")
+    });
+    campaign.start(2);
+    campaign.check(2);
     campaign.trim();
     eventually("trimming deletes the shared files", || {
         (0..3).all(|node| campaign.files(node, "").is_empty())
@@ -393,6 +400,8 @@ fn a_hundred_logs_are_written_once_and_a_trim_frees_their_full_disk() {
     );
     std::fs::create_dir(&away).unwrap();
     let tables = campaign.files(0, ".table");
+    let spans = dump(&tables[0]);
+    assert!(spans.len() > 50 && spans.iter().all(|it| it["kind"] == "span"));
     for table in &tables {
         succeed(command("mv", "").arg(table).arg(&away), "");
     }

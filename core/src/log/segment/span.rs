@@ -27,6 +27,10 @@ const SUM_AT: usize = 4;
 const VERSION_AT: usize = 8;
 const SIZE_AT: usize = 12;
 
+/// A larger table or map is corrupt. No span has less than 1 KiB per extent, so both copies take a 64th of the
+/// data at most.
+pub const LIST_SIZE_MAX: u64 = 16 << 20;
+
 /// A group and a segment number.
 pub type Segment = (GroupId, u32);
 

@@ -1,10 +1,11 @@
-//! Prints every structure of a journal or segment file.
+//! Prints every structure of a journal file, a segment, a table or a map.
 
 use std::fmt::{Display, Write as _};
 use std::path::Path;
 
 use ringwood_core::log::block::{Block, BlockHeader, BlockKind};
 use ringwood_core::log::offline::{FlushPiece, ItemPiece, ItemSeen, Piece, What};
+use ringwood_core::log::segment::span::{LIST_SIZE_MAX, Span, SpanList};
 use ringwood_core::shard::LogName;
 use serde_json::{Map, Value, json};
 
@@ -30,19 +31,25 @@ pub fn print(
     output: Output,
     with_records: bool,
 ) -> Result<(), Failure> {
-    let pieces = FileKind::of(path, &file)?.pieces(file);
+    let lines: Box<dyn Iterator<Item = Line>> = match path.extension() {
+        Some(suffix) if suffix == "table" || suffix == "map" => {
+            Box::new(span_lines(&file).into_iter())
+        }
+        _ => {
+            let pieces = FileKind::of(path, &file)?.pieces(file);
+            Box::new(pieces.flat_map(move |piece| lines(&piece, with_records)))
+        }
+    };
     let logs = identity_near(path).map_or(Vec::new(), |identity| identity.logs);
     let mut out = RecordWriter::new(false);
-    for piece in pieces {
-        for line in lines(&piece, with_records) {
-            let line = line.with_log_name(&logs);
-            let text = match output {
-                Output::Table => line.text(),
-                Output::Json => line.json(),
-            };
-            if out.write(text.as_bytes())? == Reader::Gone {
-                return Ok(());
-            }
+    for line in lines {
+        let line = line.with_log_name(&logs);
+        let text = match output {
+            Output::Table => line.text(),
+            Output::Json => line.json(),
+        };
+        if out.write(text.as_bytes())? == Reader::Gone {
+            return Ok(());
         }
     }
     let _ = out.flush()?;
@@ -186,6 +193,27 @@ fn lines(piece: &Piece, records: bool) -> Vec<Line> {
         }
         What::Flush(flush) => flush_lines(at, flush, records),
     }
+}
+
+/// A span's position is that in its segment.
+fn span_lines(file: &OpenFile) -> Vec<Line> {
+    let bytes = file.read_sectors(0, file.size.min(LIST_SIZE_MAX) as usize);
+    let Some(list) = SpanList::decode(&bytes) else {
+        return vec![
+            Line::new(0, "unknown")
+                .wide("size", file.size)
+                .failed("both copies of the list of spans"),
+        ];
+    };
+    let line = |span: &Span| {
+        Line::new(span.range().start, "span")
+            .with("group", span.segment.0.0)
+            .with("segment", span.segment.1)
+            .wide("shared_file", span.file)
+            .wide("size", span.map.size())
+            .with("extents", span.map.sources().len())
+    };
+    list.spans.iter().map(line).collect()
 }
 
 fn flush_lines(at: u64, flush: &FlushPiece, records: bool) -> Vec<Line> {

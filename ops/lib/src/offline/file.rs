@@ -160,7 +160,7 @@ impl OpenFile {
     }
 
     /// Like `read`, with zeros for unreadable sectors.
-    fn read_sectors(&self, position: u64, size: usize) -> Bytes {
+    pub(super) fn read_sectors(&self, position: u64, size: usize) -> Bytes {
         let sector = |at| {
             self.read(at, SECTOR_SIZE)
                 .unwrap_or(vec![0; SECTOR_SIZE].into())
