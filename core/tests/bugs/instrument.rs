@@ -56,6 +56,8 @@ impl Instrument {
             | Bug::SpanSurvivesOverwrite
             | Bug::SpansSurviveReplacement
             | Bug::SharedFileDeletedBeforeCopy => None,
+            // Caught by the crash states in `core/tests/it/crash/segments.rs`.
+            Bug::CheckpointBeforeTableSync => None,
             // Caught by longer runs, in `core/tests/it/seeds.rs`.
             Bug::OneClockExpiresRecords => None,
             // Caught by the model test, in `ops/tests/cluster/model/bugs.rs`.

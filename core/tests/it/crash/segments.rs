@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ringwood_core::bugs::{Bug, inject};
 use ringwood_core::log::Store;
 use ringwood_core::log::block::BlockKind;
 use ringwood_core::log::footer::SegmentFooter;
@@ -201,7 +202,11 @@ fn run_hot_logs(seed: u64, level: Level, mut visit: impl FnMut(&mut Workload)) {
         visit(&mut workload);
         while !workload.node.pending.is_empty() && !workload.rng.chance(4) {
             let at = workload.rng.below(workload.node.pending.len() as u64) as usize;
-            workload.complete(at);
+            // A table takes several syncs, so journal writes overtake it.
+            let is_table = workload.node.share_of(&workload.node.pending[at]).is_some();
+            if !is_table || workload.rng.chance(8) {
+                workload.complete(at);
+            }
         }
     }
 }
@@ -241,6 +246,14 @@ fn logs_that_share_a_journal_file_survive_every_crash_state() {
         seed += 1;
     }
     println!("{coverage:#?}");
+}
+
+#[test]
+fn a_checkpoint_must_wait_for_the_table() {
+    inject(Some(Bug::CheckpointBeforeTableSync));
+    assert!(
+        std::panic::catch_unwind(logs_that_share_a_journal_file_survive_every_crash_state).is_err()
+    );
 }
 
 #[test]
