@@ -22,6 +22,11 @@ const DELAY_MAX: Nanos = Nanos::from_millis(32);
 const FILE_PART: u64 = 64;
 const GROWTH_MIN: u64 = 4 * SECTOR_SIZE as u64;
 
+/// With many changed groups, the delay and the growth are multiplied. Each group would otherwise be reviewed
+/// after each of its appends.
+const GROUPS_PER_FACTOR: u64 = 128;
+const FACTOR_MAX: u64 = 4;
+
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
     pub(super) is_deferred: bool,
@@ -73,7 +78,13 @@ impl Shard {
 
     fn review_at(&self, since: Nanos) -> Nanos {
         let delay = DELAY_PER_GROUP.0 * self.replicas.groups.unreviewed_count();
-        since.after(Nanos(delay).clamp(INTERVAL, DELAY_MAX))
+        since.after(Nanos(
+            delay.clamp(INTERVAL.0, DELAY_MAX.0) * self.review_factor(),
+        ))
+    }
+
+    fn review_factor(&self) -> u64 {
+        (self.replicas.groups.unreviewed_count() / GROUPS_PER_FACTOR).clamp(1, FACTOR_MAX)
     }
 
     /// Plans the sleep of the changed groups again, or wakes them, if that is due.
@@ -82,8 +93,8 @@ impl Shard {
         let is_due = (self.upkeep.waits_since).is_some_and(|it| self.review_at(it) <= now);
         if is_due || durable >= self.upkeep.review_lsn || !self.may_defer() {
             self.upkeep.waits_since = None;
-            self.upkeep.review_lsn =
-                Lsn(durable.0 + GROWTH_MIN.max(self.cx.shape.ring.file_size / FILE_PART));
+            self.upkeep.review_lsn = Lsn(durable.0
+                + GROWTH_MIN.max(self.cx.shape.ring.file_size / FILE_PART) * self.review_factor());
             let mut cursor = Cursor::default();
             while let Some(slot) = self.replicas.groups.take_unreviewed(&mut cursor) {
                 self.recheck(slot);

@@ -13,17 +13,19 @@ use crate::log::ring::Strain;
 use crate::shard::common::Slot;
 use crate::shard::replicas::ReplicasState;
 
-/// The least average append, as a part of a file: 2 KiB. Other logs' blocks lie between a log's blocks, so each one
+/// The least average append, as a part of a file: 1 KiB. Other logs' blocks lie between a log's blocks, so each one
 /// costs a read of its own. The appends of one file are also applied to the producer tables in one turn, which must
-/// stay short. Logs with smaller appends are limited by the CPU, not by the disk.
-const APPEND_PART: u64 = 32_768;
-/// The least span: 32 KiB. That bounds the spans of a table and of a map.
-pub(super) const SPAN_PART: u64 = 2_048;
+/// stay short. A thousand busy logs have appends of about twice that, and their producers are slowed
+/// whenever a file must be copied.
+const APPEND_PART: u64 = 65_536;
+/// The least span: 16 KiB. That bounds the spans of a table and of a map.
+pub(super) const SPAN_PART: u64 = 4_096;
 
 /// Reviews of an open file.
 const REVIEW_COUNT: u64 = 8;
-/// The time between reviews of a complete file.
+/// The time between reviews of a complete file, per this many logs.
 const REVIEW_INTERVAL: Nanos = Nanos::from_millis(4);
+const REVIEW_GROUP_COUNT: u64 = 256;
 
 /// A journal that is not written for this long leaves the disk time for a copy.
 const IDLE_AFTER: Nanos = Nanos::from_millis(2_000);
@@ -47,6 +49,7 @@ pub(super) struct Sharing {
 #[derive(Debug, Default)]
 struct Contents {
     size: u64,
+    log_count: u64,
     has_uncommitted: bool,
     /// One of the logs is still writing earlier blocks.
     has_busy_log: bool,
@@ -165,7 +168,8 @@ impl Storage<'_> {
         let (at, lsn) = match durable > end {
             _ if !is_enough || self.storage.shortage.is_some() => return self.end_wait(file),
             true if awaits_commit || contents.has_busy_log => {
-                (now.after(REVIEW_INTERVAL), u64::MAX)
+                let factor = contents.log_count.div_ceil(REVIEW_GROUP_COUNT);
+                (now.after(Nanos(REVIEW_INTERVAL.0 * factor)), u64::MAX)
             }
             true => return self.begin_round(file, repairs),
             false if may_wait => {
@@ -195,6 +199,7 @@ impl Storage<'_> {
             }
             if size > 0 && size >= span / SPAN_PART {
                 contents.size += size;
+                contents.log_count += 1;
                 contents.has_uncommitted |= last > group.raft().commit();
                 contents.has_busy_log |= !matches!(writer.stage, Stage::Idle);
             }
