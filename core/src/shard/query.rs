@@ -34,6 +34,12 @@ impl<'a> Query<'a> {
         storage::slot_after_copied_file(&self.0.replicas)
     }
 
+    /// Whether a journal write or a majority's reply is due, so that the host should poll for it.
+    #[inline]
+    pub fn is_answer_due(self) -> bool {
+        self.0.replicas.journal.is_writing() || self.0.requests.awaits_commit()
+    }
+
     /// The nodes that share a log with this shard, in ascending order. The caller links to these.
     pub fn linked_nodes(self) -> &'a [NodeId] {
         self.0.peers.nodes()

@@ -77,7 +77,7 @@ pub(crate) struct Node {
     /// Fetches that wait for the archive.
     pub(crate) cold_reads: VecDeque<ColdRead>,
     /// The last file to share. In `pending`, an empty segment write with its id stands for it.
-    share: Option<Share>,
+    pub(crate) share: Option<Share>,
     /// Reports for the catalog.
     pub(super) reports: Vec<Report>,
     /// The latest readings of the peers' clocks.

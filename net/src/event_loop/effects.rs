@@ -69,9 +69,10 @@ impl EventLoop {
                 }
             }
             Effect::Store(store) => {
+                self.is_load_light = matches!(&store.runs[..], [run] if run.len() == SECTOR_SIZE);
                 // A commit waits for a follower, whose blocks should not wait while the kernel
                 // prepares this write. Large sends would delay the write instead.
-                if matches!(&store.runs[..], [run] if run.len() == SECTOR_SIZE) {
+                if self.is_load_light {
                     self.send_to_peers(now);
                 }
                 self.store(store)?;

@@ -80,6 +80,8 @@ pub(crate) struct EventLoop {
     buffers: Buffers,
     /// Writes of journal and segments that have not completed.
     pub(crate) writes_in_flight: usize,
+    /// The last journal write was small. Under a heavy load, polling would only take CPU time from other threads.
+    is_load_light: bool,
     /// In-flight segment writes, with their group and segment number.
     pub(crate) segment_writes: Vec<(SegmentWriteId, GroupId, u32)>,
     pub(crate) reads: Reads,
@@ -137,6 +139,7 @@ impl EventLoop {
             files,
             buffers,
             writes_in_flight: 0,
+            is_load_light: false,
             segment_writes: Vec::new(),
             reads: Reads::default(),
             read_cache: 0,
@@ -184,6 +187,8 @@ impl EventLoop {
                 self.upkeep_at = self.next_upkeep(now);
             }
             let sleep = self.sleep(now);
+            self.ring
+                .set_completion_due(self.is_load_light && self.shard.query().is_answer_due());
             self.ring.submit_and_wait(Some(sleep), &mut completions)?;
             // The ring lists a wake-up first.
             if completions

@@ -162,6 +162,9 @@ pub struct Ring {
     own_buffers: Vec<Rc<Pool>>,
     wake_state: Arc<WakeState>,
     spin: Spin,
+    /// Takes the place of `spin` while a completion is due.
+    due_spin: Spin,
+    is_completion_due: bool,
     #[expect(
         clippy::vec_box,
         reason = "boxed lists keep their address when they move"
@@ -217,6 +220,8 @@ impl Ring {
             own_buffers: Vec::new(),
             wake_state: Arc::clone(&wake_state),
             spin: Spin::new(spin),
+            due_spin: Spin::while_due(spin),
+            is_completion_due: false,
             spare: Vec::new(),
             drained: Vec::new(),
             inline_send_count: None,
@@ -245,6 +250,11 @@ impl Ring {
     /// that sends. Under epoll, those completions cost none.
     pub(crate) fn batch_send_completions(&mut self) {
         self.inline_send_count = (!matches!(self.engine, Engine::Epoll(_))).then_some(0);
+    }
+
+    /// Whether the next waits are for a small write or a peer's reply. Those are polled for longer.
+    pub(crate) fn set_completion_due(&mut self, is_due: bool) {
+        self.is_completion_due = is_due;
     }
 
     /// Number of operations whose last completion has not been delivered.
@@ -309,7 +319,7 @@ impl Ring {
         }
         let mut timeout = timeout;
         let sent = sent * usize::from(timeout.is_some_and(|it| it <= INLINE_WAIT_MAX));
-        let span_ns = self.spin.next_span(now);
+        let span_ns = self.spin().next_span(now);
         if span_ns > 0 {
             self.submit()?;
             if self.spin_poll(now, span_ns, timeout, sent)? {
@@ -321,6 +331,13 @@ impl Ring {
             return self.submit();
         }
         self.engine.submit_and_wait(1 + sent, timeout)
+    }
+
+    fn spin(&mut self) -> &mut Spin {
+        match self.is_completion_due {
+            true => &mut self.due_spin,
+            false => &mut self.spin,
+        }
     }
 
     /// Whether there is a wake-up, or more completions than those of `sent` sends.
@@ -340,7 +357,9 @@ impl Ring {
         let mut yielded_at = started;
         // If the last completion came from a thread on this core, yield first so that it can run
         // again.
-        let mut yields = self.spin.offers_first();
+        let mut yields = self.spin().offers_first();
+        // A long spin may wait for threads on this core, so it yields after each poll.
+        let is_long = self.is_completion_due || span_ns == u64::MAX;
         let (end, now) = loop {
             if yields {
                 let before = clock::now();
@@ -351,11 +370,11 @@ impl Ring {
                 if events && taken > HANDED_NS {
                     break (SpinEnd::Handed, yielded_at);
                 }
-                if !events && taken > CONTENDED_NS && span_ns != u64::MAX {
+                if !events && taken > CONTENDED_NS && !is_long {
                     break (SpinEnd::Contended, yielded_at);
                 }
             }
-            for _ in 0..POLL_COUNT {
+            for _ in 0..if is_long { 1 } else { POLL_COUNT } {
                 if self.has_events_after_task_work(sent)? {
                     break;
                 }
@@ -368,9 +387,9 @@ impl Ring {
             if now.since(started).0 >= limit_ns {
                 break (SpinEnd::Miss, now);
             }
-            yields = now.since(yielded_at).0 >= YIELD_NS;
+            yields = is_long || now.since(yielded_at).0 >= YIELD_NS;
         };
-        self.spin.learn(end, now.since(started).0, now);
+        self.spin().learn(end, now.since(started).0, now);
         Ok(matches!(end, SpinEnd::Hit | SpinEnd::Handed))
     }
 

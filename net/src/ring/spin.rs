@@ -13,6 +13,8 @@
 //! - After contention, spinning pauses for `QUIET_SHARE` times the time lost. A thread that yields
 //!   to a busy process waits a whole time slice (3 ms), while a sleeper is scheduled as soon as it
 //!   wakes. So on a loaded machine, sleeping is both cheaper and faster.
+//! - A wait for a small write or a majority's reply has a policy of its own, with a longer limit. Some of
+//!   those waits are late on any machine, so contention first costs credit there.
 //!
 //! Median round trip, and CPU time of both ends per round trip (2 virtual cores, loopback TCP, 256
 //! bytes, a ring at each end):
@@ -28,6 +30,9 @@ use ringwood_core::id::Nanos;
 
 /// The default limit of an adaptive spin. A sleep and wake-up take about as long.
 pub const SPIN_LIMIT: Duration = Duration::from_micros(50);
+
+/// While a completion is due, the limit is this many times longer. A wake-up adds little to a longer wait.
+const DUE_FACTOR: u32 = 20;
 
 /// Credit accrues at 1/`WASTE_SHARE` of elapsed time, which bounds the time spent on misses.
 const WASTE_SHARE: u64 = 16;
@@ -96,6 +101,8 @@ pub struct Spin {
     offers_first: bool,
     /// Spinning is paused until this time, after contention.
     quiet_until: Nanos,
+    /// Contention causes no pause while the credit covers it.
+    pays_for_contention: bool,
 }
 
 impl Spin {
@@ -117,6 +124,18 @@ impl Spin {
             accrued_at: None,
             offers_first: false,
             quiet_until: Nanos(0),
+            pays_for_contention: false,
+        }
+    }
+
+    /// The policy for the waits whose completion is due.
+    pub(super) fn while_due(mut mode: SpinMode) -> Self {
+        if let SpinMode::Adaptive(limit) = &mut mode {
+            *limit = limit.saturating_mul(DUE_FACTOR);
+        }
+        Self {
+            pays_for_contention: true,
+            ..Self::new(mode)
         }
     }
 
@@ -185,7 +204,11 @@ impl Spin {
     }
 
     fn pause(&mut self, spent_ns: u64, now: Nanos) {
-        self.quiet_until = now.after(Nanos(spent_ns.saturating_mul(QUIET_SHARE)));
+        let pause_ns = spent_ns.saturating_mul(QUIET_SHARE);
+        match self.credit_ns.checked_sub(pause_ns / WASTE_SHARE) {
+            Some(rest) if self.pays_for_contention => self.credit_ns = rest,
+            _ => self.quiet_until = now.after(Nanos(pause_ns)),
+        }
     }
 
     fn accrue(&mut self, now: Nanos) {
@@ -234,6 +257,21 @@ mod tests {
         assert!(sleeps < 50, "{sleeps} sleeps");
         let span = spin.next_span(spin.accrued_at.unwrap());
         assert!((20_000..30_000).contains(&span), "{span}");
+    }
+
+    #[test]
+    fn a_due_write_is_polled_for_unless_the_disk_is_slow_or_the_core_is_contended() {
+        let mut spin = Spin::while_due(SpinMode::default());
+        let (_, wasted) = run(&mut spin, 2_000, 5_000_000, 0);
+        assert!(wasted < 50_000_000, "{wasted} ns of 10 s");
+        run(&mut spin, 5_000, 300_000, 100_000);
+        assert_eq!(run(&mut spin, 1_000, 300_000, 100_000), (0, 0));
+        let now = spin.accrued_at.unwrap();
+        let goes_on = |_: &u32| {
+            spin.learn(SpinEnd::Handed, 3_000_000, now);
+            spin.next_span(now) > 0
+        };
+        assert_eq!((0..100).take_while(goes_on).count(), 5);
     }
 
     #[test]

@@ -415,6 +415,7 @@ impl Requests<'_> {
         let (index, offset) =
             self.copy_append(slot, header, conditions, frame.payload().chunks())?;
         self.replicas.groups[slot].on_append_proposed(index, header, offset);
+        self.requests.last_appended = Some(slot);
         self.requests.logs[slot].acks.push_back(Ack {
             index,
             offset,

@@ -74,6 +74,8 @@ struct Waiters {
 pub(super) struct RequestsState {
     logs: SlotMap<Waiters>,
     throttle: throttle::Throttle,
+    /// The log of the latest append.
+    last_appended: Option<Slot>,
     next_read: u64,
     /// Bytes returned to readers in this turn.
     fetched_size: usize,
@@ -97,6 +99,7 @@ impl RequestsState {
     }
 
     pub(super) fn remove_group(&mut self, slot: Slot) {
+        self.last_appended.take_if(|it| *it == slot);
         if let Some(mut log) = self.logs.remove(slot) {
             self.throttle.forget(slot, &mut log.delayed, None);
         }
@@ -112,6 +115,11 @@ impl RequestsState {
 
     pub(super) fn refused_full_count(&self) -> u64 {
         self.refused_full_count
+    }
+
+    pub(super) fn awaits_commit(&self) -> bool {
+        self.last_appended
+            .is_some_and(|slot| !self.logs[slot].acks.is_empty())
     }
 
     pub(super) fn has_pending_appends(&self) -> bool {

@@ -38,6 +38,7 @@ mod segment_heads;
 mod sequence_conflict;
 mod small_logs;
 mod snapshots;
+mod speed;
 mod stuck_logs;
 mod tiering;
 mod transactions;

@@ -91,8 +91,9 @@ impl Cluster {
 
     pub(super) fn serve(&mut self, name: &str) {
         let broker = self.broker(name);
+        let spin = if name == "n1" { "adaptive" } else { "never" };
         let mut args = format!(
-            "serve {name} --spin never --cpus none --rack {name} --kafka {broker} --kafka-initial-rebalance-delay 0s"
+            "serve {name} --spin {spin} --cpus none --rack {name} --kafka {broker} --kafka-initial-rebalance-delay 0s"
         );
         let fleet = self.fleet();
         // One node has the smallest caches that two shards can have, so that it evicts. Releases lack the flags.
