@@ -1,8 +1,8 @@
 """Compares three Ringwood nodes with three Aeron Cluster nodes on this machine.
 
 Aeron runs twice: syncing each write of its log, as Ringwood always does, and by default, which syncs none.
-Its JVMs are warmed, and each load gets the threads and the idle strategy that do best in a trial. Then the
-systems take turns. Needs Java 17 and Maven.
+Its JVMs are warmed. Each system runs with its defaults, and at its best: Ringwood with `--spin always`, and Aeron with
+the threads and the idle strategy that do best in a trial of each load. They take turns. Needs Java 17 and Maven.
 """
 
 import argparse
@@ -23,6 +23,8 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parents[3]
 # Each part is a thread, with the media Driver, the Archive or the Consensus module. The service has another.
 SETTINGS = [" ".join(it) for it in product(["yield", "backoff", "sleep"], ["dca", "a/dc", "a/d/c"])]
+DEFAULT_SETTING = "backoff a/d/c"
+SPINS = {"defaults": "adaptive", "best": "always"}
 JAVA = [
     *["java", "--add-opens=java.base/jdk.internal.misc=ALL-UNNAMED", "--add-opens=java.base/java.util.zip=ALL-UNNAMED"],
     *["-XX:+UseParallelGC", "-Xms512M", "-Xmx1G", "-Dagrona.disable.bounds.checks=true"],
@@ -82,23 +84,30 @@ def progress(message: str) -> None:
 
 
 class Ringwood:
-    def __init__(self, stack: ExitStack, home: str, args: argparse.Namespace) -> None:
+    def __init__(self, home: str, args: argparse.Namespace) -> None:
+        self.folders, self.args = [f"{home}/n{it}" for it in range(3)], args
         addresses = [f"127.0.0.1:{args.port + it}" for it in range(3)]
         voters = ",".join(f"n{number}={it}" for number, it in enumerate(addresses))
-        for node in ["n0", "n1", "n2"]:
-            run(args.ringwood, "init", f"{home}/{node}", *f"--cluster=c --node={node} --voters={voters}".split(), "--logs=a", "--shards=1")
-            start(stack, args.ringwood, "serve", f"{home}/{node}", "--log-level=error", *args.serve_flags.split())
-        client = [args.ringwood, f"--endpoints={','.join(addresses)}"]
-        self.bench = [*client, "bench", "--log=a", f"--payload={args.size}", "--output=json"]
-        deadline = time.monotonic() + 120
-        while subprocess.run([*client, "status"], capture_output=True, check=False).returncode != 0:
-            if time.monotonic() > deadline:
-                raise Failure("Ringwood did not become healthy; is --port in use?")
-            time.sleep(0.5)
+        for number, folder in enumerate(self.folders):
+            run(args.ringwood, "init", folder, *f"--cluster=c --node=n{number} --voters={voters} --logs=a --shards=1".split())
+        self.client = [args.ringwood, f"--endpoints={','.join(addresses)}"]
 
-    def measure(self, load: Load, seconds: float) -> Figures:
+    def measure(self, load: Load, seconds: float, tuning: str) -> Figures:
+        """The nodes run only meanwhile, so that their polling slows no other turn."""
+        args, spin = self.args, f"--spin={SPINS[tuning]}"
+        bench = [*self.client, "bench", "--log=a", f"--payload={args.size}", "--output=json", spin]
         mode = [f"--rate={load.rate}"] if load.rate else ["--closed", f"--concurrency={load.concurrency}"]
-        report = json.loads(run(*self.bench, *mode, f"--warmup={seconds * 200:.0f}ms", f"--duration={seconds * 1000:.0f}ms"))
+        with ExitStack() as stack:
+            for folder in self.folders:
+                start(stack, args.ringwood, "serve", folder, "--log-level=error", spin, *args.serve_flags.split())
+            deadline = time.monotonic() + 120
+            while subprocess.run([*self.client, "status"], capture_output=True, check=False).returncode != 0:
+                if time.monotonic() > deadline:
+                    raise Failure("Ringwood did not become healthy; is --port in use?")
+                time.sleep(0.5)
+            report = json.loads(run(*bench, *mode, f"--warmup={seconds * 200:.0f}ms", f"--duration={seconds * 1000:.0f}ms"))
+        # The kernel frees a killed node's port a little later.
+        time.sleep(0.5)
         if report["invalid"]:
             progress(f"Ringwood's run is invalid: {report['invalid']}")
         return Figures(report["p50_us"], report["p99_us"], report["acked_per_s"])
@@ -111,14 +120,17 @@ class Aeron:
         place = [str(args.port + 10 + 10 * sync_level), memory, f"{home}/aeron-{sync_level}"]
         self.jvms = [start(stack, *JAVA, *syncs, "-cp", class_path, "Driver", it, *place) for it in ["0", "1", "2", "client"]]
         self.home, self.size = home, args.size
-        self.settings: dict[Load, str] = defaultdict(lambda: "backoff a/d/c")
+        self.settings: dict[Load, str] = {}
         # It answers once there is a leader.
         ask(self.jvms[3], "backoff", 0, 1, self.size, 0, 10**9)
 
-    def measure(self, load: Load, seconds: float) -> Figures:
+    def setting(self, load: Load, tuning: str) -> str:
+        return self.settings[load] if tuning == "best" else DEFAULT_SETTING
+
+    def measure(self, load: Load, seconds: float, tuning: str = "best") -> Figures:
         for jvm in self.jvms[:3]:
-            ask(jvm, self.settings[load])
-        idle = self.settings[load].split()[0]
+            ask(jvm, self.setting(load, tuning))
+        idle = self.setting(load, tuning).split()[0]
         answer = ask(self.jvms[3], idle, *load, self.size, int(seconds * 2e8), int(seconds * 1e9))
         # Neither its polling nor its unsynced writes may slow the next turn.
         for jvm in self.jvms[:3]:
@@ -145,28 +157,28 @@ def compare(args: argparse.Namespace, stack: ExitStack) -> None:
     print(f"{args.size} B records; servers and client share {len(os.sched_getaffinity(0))} cores; load average {os.getloadavg()[0]:.2f}")
     class_path = run(str(ROOT / ".ci/build-aeron")).strip()
     home = stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwood-compare-", dir=args.dir))
-    systems: dict[str, Ringwood | Aeron] = {"Ringwood": Ringwood(stack, home, args)}
+    systems: dict[str, Ringwood | Aeron] = {"Ringwood": Ringwood(home, args)}
     for name, sync_level in [("Aeron, syncing", 1), ("Aeron, not syncing", 0)][: 1 if args.only_syncing else 2]:
         progress(f"starting {name}")
         systems[name] = aeron = Aeron(stack, home, args, class_path, sync_level)
         aeron.tune(loads, args.warm_up, args.trial)
-    results: dict[tuple[Load, str], list[Figures]] = defaultdict(list)
-    for number, load in product(range(args.rounds), loads):
+    results: dict[tuple[Load, str, str], list[Figures]] = defaultdict(list)
+    for number, load, tuning in product(range(args.rounds), loads, SPINS):
         for name in reversed(systems) if number % 2 else systems:
-            results[load, name].append(systems[name].measure(load, args.seconds))
-            progress(f"round {number + 1}, {load}, {name}: {results[load, name][-1]}")
+            results[load, tuning, name].append(systems[name].measure(load, args.seconds, tuning))
+            progress(f"round {number + 1}, {load}, {tuning}, {name}: {results[load, tuning, name][-1]}")
 
     print(f"Medians of {args.rounds} rounds. A ratio is Ringwood / Aeron: its median and range over the rounds.")
     print(f"{'':20}{'p50 us':>10}{'p99 us':>10}{'rate/s':>10}  {'p50 ratio':20}{'p99 ratio':20}{'rate ratio':20}Aeron's settings")
-    for load in loads:
-        print(load)
+    for load, tuning in product(loads, SPINS):
+        print(f"{load}, {tuning}")
         for name, system in systems.items():
-            line = f"  {name:18}" + "".join(f"{median(it):10.0f}" for it in zip(*results[load, name], strict=True)) + "  "
+            line = f"  {name:18}" + "".join(f"{median(it):10.0f}" for it in zip(*results[load, tuning, name], strict=True)) + "  "
             if isinstance(system, Aeron):
-                pairs = list(zip(results[load, "Ringwood"], results[load, name], strict=True))
+                pairs = list(zip(results[load, tuning, "Ringwood"], results[load, tuning, name], strict=True))
                 for ratios in ([ours[at] / max(theirs[at], 1e-9) for ours, theirs in pairs] for at in range(3)):
                     line += f"{median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f}) ".ljust(20)
-                line += system.settings[load]
+                line += system.setting(load, tuning)
             print(line.rstrip())
 
 
@@ -180,7 +192,7 @@ def main() -> None:
     parser = argparse.ArgumentParser("python3 bench/compare/aeron", description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     add = parser.add_argument
     add("--ringwood", default=str(ROOT / "target/release/ringwood"), metavar="FILE", help="the binary to measure")
-    add("--serve-flags", default="", help="further flags for `ringwood serve`, as in --serve-flags='--spin never'")
+    add("--serve-flags", default="", help="further flags for `ringwood serve`, as in --serve-flags='--io-backend epoll'")
     add("--dir", default="/var/tmp", help="for temporary data, on the disk to measure")
     add("--port", default=19500, type=int, help="the first of 300 ports")
     add("--size", default=256, type=int, choices=range(8, 65537), metavar="BYTES", help="of a record")

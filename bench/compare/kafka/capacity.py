@@ -16,19 +16,22 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from statistics import median
 
-from clusters import Failure, addresses, device_bytes_written, run, start_ringwood
+from clusters import Failure, addresses, cpu_seconds, device_bytes_written, run, start_ringwood
 
 SATURATED = "--closed --concurrency 16384"
 LOADS = {
     "1": SATURATED,
     **{f"{it}": f"{SATURATED} --logs {it}" for it in (12, 30, 100, 1000, 10000)},
     **{f"{it}-1KiB": f"{SATURATED} --logs {it} --payload 1KiB" for it in (1, 12, 30, 100, 1000)},
+    "failover": f"{SATURATED} --logs 1000",
     "producers": f"{SATURATED} --producers 200",
     "large": "--closed --concurrency 1024 --payload 16KiB",
     "moderate": "--rate 80000",
 }
 # Idle nodes copy the rest of their journals within this time. Those bytes count too.
 SETTLE_SECONDS = 4
+# The load `failover` kills a node for this long, after as long.
+OUTAGE_SECONDS = 4
 NODE_COUNT = 3
 WRITER_COUNT = 2 * NODE_COUNT
 WRITE_SIZE = 2 << 20
@@ -77,18 +80,27 @@ def measure(args: argparse.Namespace, binary: str, load: str) -> dict[str, float
         # Creates the other logs, and waits for their leaders.
         run([*bench, "--duration=100ms"])
         written, cpu = device_bytes_written(home), cluster.cpu_seconds()
-        report = json.loads(run([*bench, f"--duration={args.seconds}s"]))
+        running = stack.enter_context(ThreadPoolExecutor(1)).submit(run, [*bench, f"--duration={args.seconds}s"])
+        if load == "failover":
+            time.sleep(OUTAGE_SECONDS)
+            cpu -= cpu_seconds(cluster.procs[0])
+            cluster.servers[0].kill()
+            time.sleep(OUTAGE_SECONDS)
+            cluster.start()
+        report = json.loads(running.result())
         cpu = cluster.cpu_seconds() - cpu
         time.sleep(SETTLE_SECONDS)
         end = device_bytes_written(home)
         if written is None or end is None:
             raise Failure(f"{args.dir} is not on a block device; choose another with --dir")
+        since = OUTAGE_SECONDS - 0.5 if load == "failover" else 0
         late = [it["acked"] for it in report["intervals"] if args.seconds / 2 <= it["at_s"] < args.seconds]
         return {
             "appends/s": report["acked_per_s"],
             "in 2nd half": 2 * sum(late) / args.seconds,
             "longest gap ms": report["longest_gap_ms"],
             "p99 ms": report["p99_us"] / 1000,
+            "slowest ms": max(it["max_us"] or 0 for it in report["intervals"] if it["at_s"] >= since) / 1000,
             "disk B/B": (end - written) / (NODE_COUNT * report["acked"] * report["payload_bytes"]),
             "% of ceiling": 100 * (end - written) / args.seconds / ceiling,
             "ceiling MB/s": ceiling / 1e6,
