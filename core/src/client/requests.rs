@@ -185,7 +185,7 @@ struct Request {
 struct LostBlocks {
     /// The highest committed end reported with the failure.
     end_offset: Offset,
-    /// Connections that did not supply the blocks, because they are corrupt or missing there.
+    /// Connections that did not supply the blocks, because they are corrupt or missing there, or the node is silent.
     tried: Vec<ConnectionId>,
     /// When the last of those replied.
     tried_at: Nanos,
@@ -316,12 +316,6 @@ impl Requests {
         effects: &mut Effects,
     ) {
         for pending in &mut self.list {
-            if pending
-                .current
-                .is_some_and(|attempt| attempt.due.after(REPLY_TIMEOUT) <= now)
-            {
-                pending.current = None;
-            }
             if pending.current.is_some() || pending.not_before > now {
                 continue;
             }
@@ -606,8 +600,15 @@ impl Requests {
     }
 
     /// Fails the timed-out requests with `reason`, or with `Damaged` if their blocks were reported corrupt.
+    /// Overdue attempts of the others are abandoned.
     pub(super) fn expire(&mut self, now: Nanos, reason: AskError, effects: &mut Effects) {
-        self.list.retain(|pending| {
+        self.list.retain_mut(|pending| {
+            if let Some(overdue) =
+                (pending.current).take_if(|it| it.due.after(REPLY_TIMEOUT) <= now)
+                && let Some(lost_blocks) = &mut pending.lost_blocks
+            {
+                lost_blocks.tried.push(overdue.connection);
+            }
             let expired = pending.deadline <= now;
             if expired {
                 let lost = pending.lost_blocks.as_ref().map(|_| AskError::Damaged);

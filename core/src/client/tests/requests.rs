@@ -427,6 +427,18 @@ fn corrupt_blocks_are_fetched_from_another_replica() {
 }
 
 #[test]
+fn a_silent_replica_does_not_hide_an_intact_one() {
+    let (mut harness, a) = Harness::led();
+    harness.fetch(ms(0), ReadMode::Committed);
+    let (_, fetch) = harness.take_fetch();
+    harness.reply(a, &fetch_reply(fetch.request, FetchOutcome::Damaged, 1, 1));
+    let [(b, _), (c, _)] = [(); 2].map(|()| harness.accept());
+    assert_eq!(harness.take_fetch().0, b);
+    harness.pass(ms(1_100));
+    assert_eq!(harness.take_fetch().0, c);
+}
+
+#[test]
 fn a_fetch_is_retried_until_one_replica_is_repaired() {
     for heals in [false, true] {
         let (mut harness, a) = Harness::led();

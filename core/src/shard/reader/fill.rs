@@ -13,10 +13,14 @@ use super::piece::{Piece, Reply};
 use super::purpose::FetchRequest;
 use super::{ReadEvent, Reader};
 use crate::InlineVec;
-use crate::id::{Index, Offset};
+use crate::id::{Index, Nanos, Offset};
 use crate::limits::SECTOR_SIZE;
 use crate::shard::Source;
 use crate::shard::common::Slot;
+use crate::shard::replicas::Point;
+
+/// How long a failed search stands for later ones. The fault may be brief.
+const DAMAGE_TTL: Nanos = Nanos::from_millis(1_000);
 
 /// A fetch, and the last block that it may get.
 type Fetch = (FetchRequest, Index);
@@ -38,6 +42,9 @@ pub(super) struct Fills {
     /// By log and first wanted offset.
     pub(super) all: BTreeMap<(Slot, Offset), Fill>,
     pub(super) waiting_count: usize,
+    /// Each log's last search that met damage in a segment: its start, its goal and its time. Readers go on with other
+    /// replicas, but ask this one first each time, and a lost shared file leaves megabytes to search.
+    pub(super) damaged: BTreeMap<Slot, (Point, Offset, Nanos)>,
 }
 
 impl Fills {
@@ -147,7 +154,21 @@ impl Reader<'_> {
     /// Starts a fill's read, unless another fill has read or is reading the same bytes.
     pub(super) fn start_fill(&mut self, slot: Slot, from: Offset) {
         let group = &self.replicas.groups[slot];
-        if from < group.trims().start() || self.reader.cache.find(slot, from).is_some() {
+        let is_behind_damage =
+            self.reader
+                .fills
+                .damaged
+                .get(&slot)
+                .is_some_and(|(start, goal, at)| {
+                    from >= *goal
+                        && self.cx.now < at.after(DAMAGE_TTL)
+                        && self.needs_segment(slot, from)
+                        && group.segments().point_of_offset(from) == Some(*start)
+                });
+        if is_behind_damage
+            || from < group.trims().start()
+            || self.reader.cache.find(slot, from).is_some()
+        {
             return self.finish_fill(slot, from, ReadResult::Absent);
         }
         let mut job = Job::fill(&self.cx.shape, from, group.raft().commit());
@@ -194,6 +215,14 @@ impl Reader<'_> {
         let fill = self.remove_fill(slot, from);
         let group = &self.replicas.groups[slot];
         let start = group.trims().start();
+        if matches!(&result, ReadResult::Corrupt(it) if matches!(it.source, Source::Segment { .. }))
+            && let Some(point) = group.segments().point_of_offset(from)
+        {
+            self.reader
+                .fills
+                .damaged
+                .insert(slot, (point, from, self.cx.now));
+        }
         if let ReadResult::Found(found) = result
             && found.last >= group.first_kept()
         {

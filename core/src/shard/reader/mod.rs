@@ -97,6 +97,7 @@ impl ReaderState {
 
     /// Drops all of a log's blocks from the read cache.
     pub(super) fn uncache(&mut self, slot: Slot) {
+        self.fills.damaged.remove(&slot);
         self.uncache_before(slot, Offset(u64::MAX));
     }
 

@@ -4,6 +4,7 @@ use ringwood_core::frame::code::{FetchOutcome, ReadMode};
 use ringwood_core::shard::{Effect, Shape};
 
 use super::rebuild::{LOG, cold, read_on};
+use crate::support::block::positions;
 use crate::support::{Bench, SHAPE};
 
 const RECORD_SIZE: usize = 30_000;
@@ -101,4 +102,20 @@ fn a_second_scan_is_served_from_the_cache() {
         bench.observe()
     });
     assert!(second.counters.read_disk_bytes < first.counters.read_disk_bytes / 100 * 101);
+}
+
+#[test]
+fn fetches_behind_damage_do_not_search_it_again() {
+    let (mut bench, count) = cold();
+    // The rebuild waits for its first write.
+    bench.delay(|it| matches!(it, Effect::SegmentMend { .. }));
+    let at = positions(bench.segment(LOG, 0))[3];
+    bench.segment(LOG, 0)[at..at + 4 * RECORD_SIZE].fill(0);
+    let end = read_on(&mut bench, 0, count);
+    bench.turns(10);
+    let before = bench.observe().counters.read_disk_bytes;
+    assert!(bench.fetch(LOG, end + 1).is_empty());
+    assert_eq!(bench.observe().counters.read_disk_bytes, before);
+    assert_eq!(bench.fetch_outcome(), FetchOutcome::Damaged);
+    assert_eq!(read_on(&mut bench, 0, count), end);
 }
