@@ -28,7 +28,7 @@ const LAG_SIZE_MAX: u64 = 1 << 20;
 const TOO_FEW_SAMPLES: &str = "not enough replicated appends were timed";
 
 fn unmeasured(check: &'static str, finding: impl Into<String>) -> Finding {
-    let fix = "use --log to append test records to a log with several replicas";
+    let fix = "run the check with --log, on a log that has a leader and several replicas";
     Finding::ok(check, finding).problem(State::Warn, "not measured", fix)
 }
 
@@ -233,7 +233,11 @@ pub(super) fn end_to_end(run: Option<&Run>, slo: Option<Objective>) -> Option<Fi
     let found = Finding::ok("end_to_end", seen);
     Some(match slo.map(|slo| (slo, slo.missed_by(run))) {
         None => match &run.invalid {
-            Some(why) => found.problem(State::Warn, why, "lower --rate, or use an idle client"),
+            Some(why) => found.problem(
+                State::Warn,
+                why,
+                "fix the problems above, if any; otherwise lower --rate, or use an idle client",
+            ),
             None => found,
         },
         Some((slo, None)) => Finding::ok("end_to_end", format!("{}; meets {slo}", found.finding)),
