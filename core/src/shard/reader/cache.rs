@@ -65,10 +65,17 @@ pub(super) struct Cache {
     /// The charge of all entries, including the dropped ones.
     size: usize,
     unread_size: usize,
+    /// What pieces of segments may take beyond those that are unread or were needed twice. New memory costs page
+    /// faults, and a single scan gains nothing from it.
+    pub(super) scan_size: usize,
     /// The configured limit, and the one in force, which falls to it gradually.
     target: usize,
     limit: usize,
     evicted_size: u64,
+    /// For each log, the lowest and the highest end of its evicted pieces of segments.
+    evicted: BTreeMap<Slot, (Offset, Offset)>,
+    /// The bytes within those ranges that were read again.
+    reread_size: usize,
 }
 
 /// The keys of a log's pieces that end after an offset and a block.
@@ -146,6 +153,13 @@ impl Cache {
             number: self.last_number,
             is_unread,
         };
+        if self
+            .evicted
+            .get(&slot)
+            .is_some_and(|it| (it.0..=it.1).contains(&key.1))
+        {
+            self.reread_size = self.target.min(self.reread_size + entry.charge());
+        }
         let queue = &mut self.queues[tier as usize];
         queue.keys.insert(entry.number, key);
         queue.size += entry.charge();
@@ -180,6 +194,14 @@ impl Cache {
             let oldest = queue.and_then(|queue| queue.keys.first_key_value());
             self.evict_piece(*oldest.expect("a piece is cached").1);
         }
+        while let queue = &self.queues[Tier::Segment as usize]
+            && queue.size > (self.scan_size + self.unread_size).saturating_add(self.reread_size)
+            && let Some((_, &key)) = queue.keys.first_key_value()
+        {
+            let range = self.evicted.entry(key.0).or_insert((key.1, key.1));
+            *range = (range.0.min(key.1), range.1.max(key.1));
+            self.evict_piece(key);
+        }
     }
 
     fn evict_piece(&mut self, key: Key) {
@@ -190,6 +212,9 @@ impl Cache {
 
     /// Stops serving a log's pieces that end at or before an offset.
     pub(super) fn drop_through(&mut self, slot: Slot, end: Offset) {
+        if self.evicted.get(&slot).is_some_and(|it| it.1 <= end) {
+            self.evicted.remove(&slot);
+        }
         while let Some((&key, _)) = self.entries.range(through(slot, end)).next() {
             let entry = self.remove(key);
             self.dropped.push(entry);

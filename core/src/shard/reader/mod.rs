@@ -62,6 +62,7 @@ impl ReaderState {
     pub(super) fn new(cache_size: usize) -> Self {
         let mut reader = Self::default();
         reader.set_cache_limit(cache_size);
+        reader.cache.scan_size = 4 * cache_size;
         reader
     }
 

@@ -92,16 +92,17 @@ fn a_scrub_sees_the_disk_and_the_rebuilt_segment_is_read_again() {
 }
 
 #[test]
-fn a_second_scan_is_served_from_the_cache() {
+fn the_cache_grows_for_a_repeated_scan_but_not_for_a_single_one() {
     let mut bench = Bench::new();
     let count = bench.fill_to_segment(LOG, 3, 0, RECORD_SIZE) - 16;
     bench.restart();
     bench.set_read_cache_size(LARGE);
-    let [first, second] = [(); 2].map(|()| {
+    let [first, second, third] = [(); 3].map(|()| {
         assert!(read_on(&mut bench, 0, count) >= count);
         bench.observe()
     });
-    assert!(second.counters.read_disk_bytes < first.counters.read_disk_bytes / 100 * 101);
+    assert!(first.read_cache.bytes < 9 << 20 && second.read_cache.bytes > 11 << 20);
+    assert!(third.counters.read_disk_bytes < second.counters.read_disk_bytes + (1 << 20));
 }
 
 #[test]
