@@ -22,8 +22,11 @@ const WANTED_SIZE_MIN: u64 = JOURNAL_FILE_SIZE / 4;
 const WINDOW: Nanos = Nanos::from_millis(16_000);
 /// A reader counts for this many of its next spans. Otherwise the fastest readers would never share.
 const AHEAD_COUNT: usize = 32;
-/// After this time, readers stop waiting for a file, and read their own blocks.
-const WAIT_MAX: Nanos = Nanos::from_millis(1_000);
+/// After this time, readers stop waiting for a file, and read their own blocks. A fetch can wait for several
+/// files in turn, and must end well before the timeouts of clients and of the Kafka listener.
+const WAIT_MAX: Nanos = Nanos::from_millis(200);
+/// A file is not fetched once no read has needed it for this long.
+const WANTED_SPAN: Nanos = Nanos::from_millis(1_000);
 
 /// Larger extents make large requests by themselves.
 const EXTENT_SIZE_MAX: u64 = 128 << 10;
@@ -36,7 +39,7 @@ struct Demand {
     since: Nanos,
     groups: BTreeSet<GroupId>,
     size: u64,
-    /// `WAIT_MAX` after the first read that needed the whole file, and after the latest.
+    /// `WAIT_MAX` after the first read that needed the whole file.
     awaited_until: Option<Nanos>,
     wanted_until: Nanos,
     is_cached: bool,
@@ -76,8 +79,8 @@ impl Prefetch {
                 demand.size += span.map.size();
             }
             if at <= read_count && demand.size >= WANTED_SIZE_MIN {
-                demand.wanted_until = now.after(WAIT_MAX);
-                let until = *demand.awaited_until.get_or_insert(demand.wanted_until);
+                demand.wanted_until = now.after(WANTED_SPAN);
+                let until = *demand.awaited_until.get_or_insert(now.after(WAIT_MAX));
                 must_wait |= at < read_count && !demand.is_cached && now < until;
                 cached.extend(demand.is_cached.then_some(span.file));
             }
