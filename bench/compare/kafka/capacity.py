@@ -16,7 +16,14 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from statistics import median
 
-from clusters import Failure, addresses, cpu_seconds, device_bytes_written, run, start_ringwood
+from clusters import (
+    Failure,
+    addresses,
+    cpu_seconds,
+    device_bytes_written,
+    run,
+    start_ringwood,
+)
 
 SATURATED = "--closed --concurrency 16384"
 LOADS = {
