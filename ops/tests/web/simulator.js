@@ -85,6 +85,8 @@ async function story(page, title, inspect) {
 
 /** Scrolls to an element, and checks that both it and every node of the Raft cluster can be touched. */
 async function assertInView(page, selector) {
+  // A list has no height until its first entry arrives.
+  await page.locator(selector).waitFor();
   const hidden = await page.locator(selector).evaluate((target) => {
     target.scrollIntoView({ block: "end" });
     const isHidden = (element) => {
