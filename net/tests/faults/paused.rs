@@ -1,7 +1,7 @@
 //! Pauses a real node process, as SIGSTOP or a VM migration would. The pause must not count against
 //! the timeouts of clients that sent their data in time.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::client::Append;
@@ -71,10 +71,19 @@ impl SingleNode {
         Pid::from_child(&self.processes.children[0])
     }
 
-    /// Returns once the process has stopped.
-    fn pause(&self) {
-        kill_process(self.pid(), Signal::STOP).unwrap();
-        waitpid(Some(self.pid()), WaitOptions::UNTRACED).unwrap();
+    /// Opens connections, and stops the process. On a busy machine, that can use up the time for a
+    /// handshake, and is then repeated.
+    fn pause_with_connections(&self, count: usize) -> Vec<Wire> {
+        wait_for("a quick set-up", || {
+            self.resume();
+            let started = Instant::now();
+            let wires = open_connections(&self.address, count);
+            // After this round trip, the node has emptied its listen backlog, and read what was sent.
+            Wire::greet(&self.address).status();
+            kill_process(self.pid(), Signal::STOP).unwrap();
+            waitpid(Some(self.pid()), WaitOptions::UNTRACED).unwrap();
+            (started.elapsed() < Duration::from_secs(1)).then_some(wires)
+        })
     }
 
     fn resume(&self) {
@@ -104,9 +113,7 @@ fn assert_welcome(wires: Vec<Wire>) {
 #[test]
 fn a_process_pause_does_not_time_out_clients() {
     let node = SingleNode::start();
-    let address = &node.address;
     let mut writer = node.leader();
-    let mut waiting = open_connections(address, WAITING_COUNT);
     let mut payload = Vec::new();
     write_record(&mut payload, &vec![7; RECORD_SIZE]);
     let append = Append {
@@ -118,10 +125,7 @@ fn a_process_pause_does_not_time_out_clients() {
     };
     let frame = writer.frame(&append, &payload);
     writer.send_bytes(&frame[..BEFORE_SIZE]);
-    // A round trip on a later connection, so that the node has accepted the others and read the bytes.
-    Wire::greet(address).status();
-
-    node.pause();
+    let mut waiting = node.pause_with_connections(WAITING_COUNT);
     for wire in &mut waiting {
         wire.send(&hello());
     }
@@ -145,8 +149,7 @@ fn a_burst_of_connections_during_a_pause_is_accepted() {
     let node = SingleNode::start();
     let address = &node.address;
     let _leader = node.leader();
-    let mut first = open_connections(address, BURST_COUNT);
-    node.pause();
+    let mut first = node.pause_with_connections(BURST_COUNT);
     // Connect before the others send, so that the node handles its listener first when it resumes.
     let _silent = open_connections(address, 1);
     first.iter_mut().for_each(|wire| wire.send(&hello()));
