@@ -11,7 +11,7 @@ run_stage() {
     (
         set -e
         "stage_$1"
-    )
+    ) &> >(tee "$results/$1.log")
     echo "$? $((SECONDS - started))" >"$results/$1"
     set -e
 }
@@ -33,9 +33,20 @@ stop_stages() {
     for pid in $(jobs -p); do kill -- "-$pid" 2>/dev/null || true; done
 }
 
+# Repeats the last step and the first errors of a failed stage, since some CI services keep only the end of the output.
+print_failure() {
+    local log=$results/$1.log
+    printf '\n==== %s failed\n' "$1"
+    grep -a '^== ' "$log" | tail -n 1 | cut -c -200 || true
+    grep -a -E -m 3 -A 2 'panicked at|still runs after|^error|^starting at seed' "$log" | cut -c -300 || true
+}
+
 # Takes the script's name and the stages. Fails if one of them has not passed.
 print_results() {
     local name code seconds result status=0
+    for name in "${@:2}"; do
+        if grep -qs '^[1-9]' "$results/$name"; then print_failure "$name"; fi
+    done
     printf '\n%-10s %-10s %7s  %s\n' stage result time command
     for name in "${@:2}"; do
         result=unfinished seconds=-

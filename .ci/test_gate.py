@@ -15,7 +15,7 @@ all=(idle bad good)
 idle_stage=idle
 stage_idle() { step false; }
 stage_bad() { step false; step echo unreachable; }
-stage_good() { step true; }
+stage_good() { step sleep 0.5; }
 stage_interrupted() { kill -TERM $$; sleep 20; echo unreachable; }
 run_stages gate "$@"
 """
@@ -31,6 +31,10 @@ class Stages(unittest.TestCase):
 
     def test_a_failure_ends_its_stage_and_not_the_run(self):
         self.assertNotIn("unreachable", self.check("", 1, "idle FAILED, bad FAILED, good passed"))
+
+    def test_the_failed_step_is_repeated_at_the_end(self):
+        output = self.check("bad good", 1, "bad FAILED, good passed")
+        self.assertIn("==== bad failed\n== false", output.partition("==== good")[2])
 
     def test_only_named_stages_run_and_each_once(self):
         self.check("good good", 0, "good passed")
