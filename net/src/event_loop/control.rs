@@ -87,6 +87,8 @@ pub struct ShardObservation {
     pub client_count: usize,
     /// Open connections through memory.
     pub pipe_count: usize,
+    /// The time spent polling for its own write or a majority's reply.
+    pub poll_time: Nanos,
 }
 
 /// Each node's recent elections, for the nodes that answered.
@@ -223,6 +225,7 @@ impl EventLoop {
                         state: self.shard.observe(now, &mut self.effects),
                         client_count: self.connections.client_count(),
                         pipe_count: self.connections.pipe_count(),
+                        poll_time: self.ring.due_poll_time,
                     });
                 }
                 Command::Elections(reply) => {

@@ -165,6 +165,8 @@ pub struct Ring {
     /// Takes the place of `spin` while a completion is due.
     due_spin: Spin,
     is_completion_due: bool,
+    /// All the time spent polling for due completions.
+    pub(crate) due_poll_time: Nanos,
     #[expect(
         clippy::vec_box,
         reason = "boxed lists keep their address when they move"
@@ -221,6 +223,7 @@ impl Ring {
             wake_state: Arc::clone(&wake_state),
             spin: Spin::new(spin),
             due_spin: Spin::while_due(spin),
+            due_poll_time: Nanos(0),
             is_completion_due: false,
             spare: Vec::new(),
             drained: Vec::new(),
@@ -389,6 +392,9 @@ impl Ring {
             }
             yields = is_long || now.since(yielded_at).0 >= YIELD_NS;
         };
+        if self.is_completion_due {
+            self.due_poll_time = self.due_poll_time.after(now.since(started));
+        }
         self.spin().learn(end, now.since(started).0, now);
         Ok(matches!(end, SpinEnd::Hit | SpinEnd::Handed))
     }

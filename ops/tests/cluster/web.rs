@@ -3,6 +3,7 @@
 mod console;
 mod endpoints;
 mod pages;
+mod polling;
 mod prometheus;
 mod read_cache;
 mod secure;

@@ -150,6 +150,7 @@ impl Scrape {
         out.gauge("read_cache_limit_bytes", "Memory that the read cache may use.", self.sum(|it| it.read_cache.limit_bytes))?;
         let total = self.histogram(|it| Some(&it.append_latency));
         out.histogram("append_duration_seconds", "Records as leader, from their submission in the client to the acknowledgement.", &total)?;
+        out.counter("append_poll_seconds", "Time that the shards have polled for their own write or a majority's reply.", self.node.shards.iter().map(|it| seconds(it.poll_time)).sum::<f64>())?;
         out.counter("append_slow_seconds", "Time in which an append had waited here for over 100 ms, on the worst shard.", seconds(self.shards().map(|it| it.slow_append_time).max().unwrap_or_default()))?;
         let stages = Stage::ALL.iter().map(|stage| {
             let sum = self.histogram(|it| it.stages.iter().find(|it| it.0 == *stage).map(|it| &it.1));
@@ -462,7 +463,8 @@ mod tests {
                     ShardObservation {
                         state,
                         client_count: 0,
-                        pipe_count: 0
+                        pipe_count: 0,
+                        poll_time: Default::default(),
                     };
                     16
                 ],
