@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringwood_core::frame::client::{GroupStatus, ReplicaStatus, Status};
 use ringwood_core::frame::code::ReplicaState;
-use ringwood_core::id::NodeId;
+use ringwood_core::id::{GroupId, NodeId};
 
 use super::{Client, LinkFault};
 
@@ -41,6 +41,9 @@ pub struct NodeStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogStatus {
+    /// Tells it from an earlier or later log of the same name.
+    #[doc(hidden)]
+    pub id: GroupId,
     /// The node that says it leads in `term`.
     pub leader: Option<NodeId>,
     /// The highest term.
@@ -123,10 +126,11 @@ impl<'a> LogReports<'a> {
         self.replicas.iter().filter_map(|it| it.own)
     }
 
-    fn status(&self) -> LogStatus {
+    fn status(&self, id: GroupId) -> LogStatus {
         let replicas = || self.replicas.iter();
         let lags = replicas().filter_map(|it| Some((it.node, it.progress?.known_lag()?)));
         LogStatus {
+            id,
             leader: self.leader,
             term: self.term,
             first_offset: self.own().map(|it| it.first_offset).max().unwrap_or(0),
@@ -159,7 +163,7 @@ impl Client {
         let statuses = reports
             .iter()
             .filter_map(|report| report.result.as_deref().ok());
-        let logs = LogReports::by_group(statuses);
+        let mut logs = LogReports::by_group(statuses);
         let nodes = reports.iter().filter_map(|report| {
             let alarms = report.result.iter().flat_map(|status| &status.alarms);
             Some(NodeStatus {
@@ -179,9 +183,9 @@ impl Client {
         });
         let named = self.cluster().logs.into_iter().map(|log| {
             let mut status = logs
-                .get(&log.group.0)
-                .map(LogReports::status)
-                .unwrap_or_default();
+                .remove(&log.group.0)
+                .unwrap_or_default()
+                .status(log.group);
             if self.has_kept_log(&log.name) {
                 status.first_offset = 0;
             }
