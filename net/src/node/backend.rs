@@ -1,14 +1,17 @@
-//! Chooses one I/O backend for all shards of a node, and reports it in the node's status.
+//! Chooses a node's I/O backend, and reads it from the node's status.
 
 use crate::ring::{IoBackend, PollReport, Probe, Ring, RingError, RingOptions};
-use crate::shards::launch::POLLED_LABEL;
+use crate::shards::launch::{EPOLL_LABEL, POLLED_LABEL};
 
-/// Precedes the cause in the `storage` text of a status. The status frame has no field for it.
-const EPOLL_LABEL: &str = "; I/O backend: epoll, ";
-
-/// Sets up a trial ring. Sockets move between shards, so all must use the same backend.
-pub(super) fn choose(requested: IoBackend, options: &RingOptions) -> Result<Probe, RingError> {
-    Ok(Ring::with_backend(options, requested)?.probe().clone())
+/// Sets up a trial ring, and returns the backend for the others. `Auto` stays if io_uring works, because
+/// locked memory may run out at any later ring. Accepted sockets can move between the backends.
+pub(super) fn choose(
+    requested: IoBackend,
+    options: &RingOptions,
+) -> Result<(IoBackend, Probe), RingError> {
+    let probe = Ring::with_backend(options, requested)?.probe().clone();
+    let fallback = probe.fallback_cause().map(|_| IoBackend::Epoll);
+    Ok((fallback.unwrap_or(requested), probe))
 }
 
 /// What to append to the `storage` text.

@@ -375,7 +375,7 @@ impl NodeBuilder {
     }
 
     /// Pins shard k to `cpus[k]`. An empty list disables pinning. By default, a node with several
-    /// shards pins them to the first CPUs of its affinity mask, if it has enough.
+    /// shards pins them to CPUs of its affinity mask, physical cores first, if it has enough.
     ///
     /// In [polled mode](Self::poll), shard k gets `cpus[2 * k]` and its kernel thread the next one.
     #[must_use]
@@ -473,8 +473,8 @@ impl NodeBuilder {
                 address: ([0, 0, 0, 0], 0).into(),
                 error,
             })?;
-        let probe = backend::choose(self.io_backend, &self.ring)?;
-        let calibration = directory.calibrate_on(probe.backend())?;
+        let (io_backend, probe) = backend::choose(self.io_backend, &self.ring)?;
+        let calibration = directory.calibrate_on(io_backend)?;
         let memory = self.locks_memory.then(memory::lock);
         let (notices, notices_received) = Notices::new();
         (restored.into_iter().chain(warnings)).for_each(|text| notices.report(text));
@@ -525,7 +525,7 @@ impl NodeBuilder {
             root: directory,
             calibration: calibration.clone(),
             ring: self.ring,
-            io_backend: probe.backend(),
+            io_backend,
             is_polled: self.is_polled,
             cpus,
             relayed,

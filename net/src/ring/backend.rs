@@ -5,6 +5,8 @@ use std::rc::Rc;
 use std::str::FromStr;
 use std::time::Duration;
 
+use io_uring::squeue::Flags;
+
 use super::buffer::Pool;
 use super::op::Operation;
 use super::polled::KernelThread;
@@ -15,7 +17,7 @@ use super::{epoll, uring};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IoBackend {
-    /// io_uring, or epoll where io_uring is forbidden, missing or too old.
+    /// io_uring, or epoll where io_uring is forbidden, missing, too old or short of locked memory.
     #[default]
     Auto,
     /// io_uring only.
@@ -90,6 +92,7 @@ impl Engine {
             Err(
                 cause @ (RingError::Forbidden { .. }
                 | RingError::Missing
+                | RingError::Memory { .. }
                 | RingError::TooOld { .. }),
             ) if backend == IoBackend::Auto => epoll(Some(cause)),
             Err(error) => Err(error),
@@ -103,15 +106,18 @@ impl Engine {
         }
     }
 
-    /// Starts the operation's next step.
+    /// Starts the operation's next step. With `blocks`, io_uring makes no non-blocking attempt first.
     ///
     /// # Safety
     /// The operation must not be changed or dropped until that step's last completion is drained.
-    pub(super) unsafe fn push(&mut self, operation: &mut Operation, user_data: u64) {
+    pub(super) unsafe fn push(&mut self, operation: &mut Operation, user_data: u64, blocks: bool) {
+        let flags = if blocks { Flags::ASYNC } else { Flags::empty() };
         // SAFETY: entries and calls point only to what the operation owns on the heap.
         unsafe {
             match self {
-                Self::Uring(engine) => engine.push(operation.entry().user_data(user_data)),
+                Self::Uring(engine) => {
+                    engine.push(operation.entry().flags(flags).user_data(user_data))
+                }
                 Self::Epoll(engine) => engine.push(operation, user_data),
             }
         }

@@ -38,6 +38,8 @@ pub(super) struct Flight {
     pub(super) cancelled: bool,
     /// The caller has its last completion, but the kernel still owes a notification.
     pub(super) is_delivered: bool,
+    /// How often a file's read or write was repeated after EAGAIN.
+    pub(super) retry_count: u8,
 }
 
 struct Slot {
@@ -61,6 +63,7 @@ impl Flights {
             operation,
             cancelled: false,
             is_delivered: false,
+            retry_count: 0,
         });
         if let Some(slot) = self.free.pop() {
             let at = &mut self.slots[slot as usize];

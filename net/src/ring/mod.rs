@@ -74,6 +74,9 @@ use waker::WakeState;
 /// Maximum number of `Vectored` lists cached for reuse by sends and writes.
 const SPARE_COUNT_MAX: usize = 64;
 
+/// A file system that refuses this many blocking attempts with EAGAIN has failed.
+const RETRY_COUNT_MAX: u8 = 100;
+
 /// How long `drop` waits for in-flight operations to end before it leaks their memory.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -436,6 +439,16 @@ impl Ring {
             .flights
             .find(id)
             .expect("the kernel completes what is in flight");
+        // Some kernels pass on the failure of their non-blocking attempt, as on xfs before Linux 6.14. It is
+        // repeated like an interrupted call. A sync is not, because it may report lost writes only once.
+        if raw.result == -libc::EAGAIN
+            && flight.retry_count < RETRY_COUNT_MAX
+            && let Operation::Read(_) | Operation::Write(op::Write { syncing: false, .. }) =
+                flight.operation
+        {
+            flight.retry_count += 1;
+            raw.result = -libc::EINTR;
+        }
         let size = u32::try_from(raw.result).unwrap_or(0);
         let lease = match (raw.buffer, &flight.operation) {
             (Some(buffer), _) => Some(self.pool.lease(buffer, size)),
@@ -505,11 +518,12 @@ impl Ring {
     /// Queues an operation's next entry. The kernel must not be working on the operation.
     fn push(&mut self, id: OperationId) {
         let flight = self.flights.find(id).expect("the operation is in flight");
+        let (data, blocks) = (id.user_data(), flight.retry_count > 0);
         // SAFETY: what the entry points to is owned by the operation, on the heap, and its
         // descriptor by a handle in it. The operation stays in `flights`, unchanged, until the
         // completion of this entry is drained: only `finish` removes, on the last completion, and
         // `drop` leaks all flights that it cannot drain.
-        unsafe { self.engine.push(&mut flight.operation, id.user_data()) };
+        unsafe { self.engine.push(&mut flight.operation, data, blocks) };
     }
 
     /// Cancels all operations and waits for them to end. Returns false on timeout or ring failure.

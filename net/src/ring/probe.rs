@@ -187,7 +187,7 @@ pub enum RingError {
     /// ENOMEM: the queues or the buffer ring cannot be locked in memory.
     #[error(
         "io_uring could not lock memory while {call}; fix: raise RLIMIT_MEMLOCK (ulimit -l, \
-         LimitMEMLOCK=), or lower the number of shards"
+         LimitMEMLOCK=), against which all processes of this user count"
     )]
     Memory {
         /// What was being done.

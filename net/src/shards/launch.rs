@@ -32,6 +32,9 @@ use crate::transport::resolver::{self, Resolver};
 /// Holds the number of shards that have a journal, once that exceeds the founding count.
 const SHARDS_FILE: &str = "shards";
 
+/// Precedes the cause in the `storage` text of a status. The status frame has no field for it.
+pub(crate) const EPOLL_LABEL: &str = "; I/O backend: epoll, ";
+
 /// Precedes the parts of polled mode, at the end of a status's `storage` text.
 pub(crate) const POLLED_LABEL: &str = "; polled mode: ";
 
@@ -127,6 +130,10 @@ impl Plan {
             false => Ring::with_backend(&options, self.io_backend)?,
         };
         let mut storage = self.config.storage.clone();
+        if let Some(cause) = ring.probe().fallback_cause() {
+            storage += &format!("{EPOLL_LABEL}because {cause}");
+            notices.report(format!("using epoll, because {cause}"));
+        }
         if let Some(report) = ring.poll_report() {
             storage += &format!("{POLLED_LABEL}{report}");
             if !report.inactive.is_empty() {

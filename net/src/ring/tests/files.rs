@@ -103,3 +103,17 @@ fn registered_buffers_write_current_data_after_a_fork() {
     assert_eq!(arenas.count(), 2);
     assert!(is_known || !ring.probe().uses(Lever::RegisteredBuffers));
 }
+
+#[test]
+fn a_read_that_would_block_is_repeated() {
+    let mut ring = ring();
+    ring.read(Token(1), &scratch("again", 8), 0, 8);
+    let mut raw = Vec::new();
+    while raw.is_empty() {
+        ring.engine.submit_and_wait(1, SOON).unwrap();
+        ring.engine.drain(&mut raw);
+    }
+    raw[0].result = -libc::EAGAIN;
+    assert!(ring.on_completion(raw[0]).is_none());
+    assert!(matches!(next(&mut ring).result, Ok(Outcome::Read(bytes)) if bytes.len() == 8));
+}
