@@ -11,6 +11,7 @@
 //! | A B C D | A B D, in a new `epoch` | [`Report::Applied`] from every shard of D |
 //! | A B D | A B D | [`Report::Settled`] from the log's leader |
 
+mod grace;
 mod tiering;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::grace::{Grace, GraceChange, Held, Permit};
 pub use self::tiering::{Archive, ArchiveUse, Claim, Tiering};
 use crate::id::{GroupId, Index, NodeId, ShardId, Term};
 use crate::placement::Placement;

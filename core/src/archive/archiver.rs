@@ -1,18 +1,24 @@
-//! What the leader of a tiered log does in the store: it uploads objects, and finds those that have expired.
-//! The shard commits each result, and frees the disks.
+//! What the leader of a tiered log does in the store: it uploads objects, has the replicas confirm them, and
+//! finds those that have expired. The shard commits each result, and frees the disks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::{Archived, Builder, Chain, Error, Head, Link, Objects, Writer};
 use crate::bugs::{self, Bug};
 use crate::clocks::Dates;
-use crate::id::GroupId;
-use crate::topology::{Log, Retention};
+use crate::id::{GroupId, Nanos, NodeId};
+use crate::topology::{Log, Permit, Retention};
 
 /// Records wait this many seconds for an object to fill, or this part of the log's age limit.
 const WAIT_MAX: u64 = 3600;
 const WAIT_PART: u64 = 8;
+/// A confirmation may take this many seconds, and then lets records leave the disks for that many.
+const CONFIRMATION_TIME_MAX: u64 = 50;
+const EVIDENCE_TTL: u64 = 10;
+/// The objects that one step confirms, and the links that are remembered for later steps.
+const CONFIRMATION_COUNT_MAX: usize = 16;
+const LOCAL_COUNT_MAX: usize = 1024;
 
 /// The committed state of a log, as its leader has it.
 #[derive(Clone, Debug)]
@@ -30,13 +36,22 @@ pub struct Tier {
     pub pending_size: u64,
     /// The local limit would remove some of them.
     pub is_urgent: bool,
+    /// The archived offsets that would leave the disks if their objects were confirmed.
+    pub unconfirmed: std::ops::Range<u64>,
+    /// The voters, and during a move the outgoing ones.
+    pub voters: [Vec<NodeId>; 2],
+    pub permit: Permit,
+    /// The shard's clock.
+    pub now: Nanos,
 }
 
 /// A change that the archiver asks its shard to commit. The shard ignores one that is out of date.
 #[derive(Clone, Copy, Debug)]
 pub enum Offer {
-    /// The last object is in the store.
-    Object(Head),
+    /// A majority has found the last object, which is new. That counts until this time on the shard's clock.
+    Object(Head, Nanos),
+    /// The same for a committed object.
+    Found(Link, Nanos),
     /// Under these limits, the objects before this offset and position have expired.
     Expired {
         origin: u64,
@@ -57,8 +72,11 @@ pub trait Host: Objects {
     /// Adds committed blocks until the object is full or reaches `end`. Returns false if a trim came first.
     async fn fill(&self, builder: &mut Builder, end: u64) -> Result<bool, Self::Cause>;
 
-    /// Succeeds only if the cluster's folder has the object afterwards.
     async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), Self::Cause>;
+
+    /// False if this node misses the object or a part of it. Otherwise it fails unless a
+    /// [majority](Tier::is_majority) finds the object, each replica through its own path to the store.
+    async fn confirm(&self, object: &Link) -> Result<bool, Self::Cause>;
 
     /// The sizes of the log's objects, by name.
     async fn list(&self) -> Result<BTreeMap<String, u64>, Self::Cause>;
@@ -80,6 +98,12 @@ pub struct Archiver {
     waiting_since: Option<u64>,
     /// An object that is in the store, and is not known to be committed.
     uploaded: Option<Head>,
+    /// Until when its confirmation counts.
+    confirmed: Option<Nanos>,
+    /// Consecutive objects whose records are the next to leave the disks.
+    local: VecDeque<Link>,
+    /// The local limits, and when it first saw them.
+    local_limits: Option<(Option<Retention>, u64)>,
     /// The oldest object that had not expired, and the limits then.
     oldest: Option<(Link, Retention)>,
     /// The newest object's number when one with a date in the future was found, and the time then.
@@ -91,6 +115,25 @@ pub struct Archiver {
 pub(super) type Outcome<H> = Result<(), Error<<H as Objects>::Cause>>;
 
 impl Tier {
+    #[must_use]
+    pub fn is_majority(&self, nodes: &[NodeId]) -> bool {
+        let count = |set: &[NodeId]| set.iter().filter(|it| nodes.contains(it)).count();
+        (self.voters.iter()).all(|set| set.is_empty() || 2 * count(set) > set.len())
+    }
+
+    /// Until when the object's records may leave the disks; `None` if it is missing. The step `began` then.
+    async fn confirm<H: Host>(
+        &self,
+        host: &H,
+        link: &Link,
+        began: u64,
+    ) -> Result<Option<Nanos>, H::Cause> {
+        let latest = host.now() + CONFIRMATION_TIME_MAX;
+        let is_found = host.confirm(link).await?;
+        let seconds = host.now().min(latest) - began + EVIDENCE_TTL;
+        Ok(is_found.then(|| self.now.after(Nanos::from_millis(1000 * seconds))))
+    }
+
     fn limits(&self) -> Retention {
         let limits = self.log.retention.filter(|_| self.log.restoring.is_none());
         limits.unwrap_or_default()
@@ -144,20 +187,75 @@ impl Archiver {
 
     /// Whether a step has work. Call it about once a second.
     pub fn is_due(&mut self, tier: &Tier, now: u64) -> bool {
-        self.wants_upload(tier, now) || self.wants_expiry(tier)
+        self.wants_evidence(tier, now) || self.wants_upload(tier, now) || self.wants_expiry(tier)
     }
 
     /// Does the work that is due. One kind that fails does not stop the others.
     pub async fn step<H: Host>(&mut self, host: &H, tier: &Tier) -> Outcome<H> {
         let (now, mut result) = (host.now(), Ok(()));
+        if let Some(archived) = tier.archived.filter(|_| self.wants_evidence(tier, now)) {
+            result = self.gather_evidence(host, tier, archived.head, now).await;
+        }
         if self.wants_upload(tier, now) {
-            result = self.upload(host, tier).await;
-            self.has_stray |= result.is_err();
+            let uploaded = self.upload(host, tier, now).await;
+            self.has_stray |= uploaded.is_err();
+            result = uploaded.and(result);
         }
         if let Some(archived) = tier.archived.filter(|_| self.wants_expiry(tier)) {
             result = result.and(self.expire(host, tier, archived).await);
         }
         result
+    }
+
+    fn wants_evidence(&mut self, tier: &Tier, now: u64) -> bool {
+        let limits = tier.log.tiering.local();
+        self.local_limits = (self.local_limits.filter(|it| it.0 == limits)).or(Some((limits, now)));
+        let follows = |it: &Link| {
+            self.local
+                .back()
+                .is_none_or(|back| back.number + 1 == it.number)
+        };
+        let new = tier
+            .last()
+            .filter(follows)
+            .filter(|_| self.local.len() < LOCAL_COUNT_MAX);
+        self.local.extend(new);
+        let start = tier.unconfirmed.start;
+        self.local
+            .drain(..self.local.partition_point(|it| it.end <= start));
+        !tier.unconfirmed.is_empty()
+            && (self.local.front())
+                .is_none_or(|it| it.first > start || self.is_leaving(tier, it, now))
+    }
+
+    /// An object waits until all its records may go, so that it is confirmed only once. New limits apply exactly.
+    fn is_leaving(&self, tier: &Tier, link: &Link, now: u64) -> bool {
+        let is_exact = self
+            .local_limits
+            .is_some_and(|it| now < it.1 + EVIDENCE_TTL);
+        link.end <= tier.unconfirmed.end || is_exact && link.first < tier.unconfirmed.end
+    }
+
+    async fn gather_evidence<H: Host>(
+        &mut self,
+        host: &H,
+        tier: &Tier,
+        head: Head,
+        now: u64,
+    ) -> Outcome<H> {
+        // A failure drops the links, because some may only stand for damaged objects.
+        let (mut links, start) = (std::mem::take(&mut self.local), tier.unconfirmed.start);
+        if links.front().is_none_or(|it| it.first > start) {
+            let all = Chain::new(host, head, start).all().await?;
+            links = all.iter().take(LOCAL_COUNT_MAX).copied().collect();
+        }
+        let next = links.iter().take(CONFIRMATION_COUNT_MAX);
+        for link in next.filter(|it| self.is_leaving(tier, it, now)) {
+            let until = tier.confirm(host, link, now).await?;
+            host.offer(Offer::Found(*link, until.ok_or(Error::Damaged(*link))?));
+        }
+        self.local = links;
+        Ok(())
     }
 
     fn wants_upload(&mut self, tier: &Tier, now: u64) -> bool {
@@ -179,7 +277,7 @@ impl Archiver {
         self.uploaded.is_some() || is_due && tier.dates.is_some()
     }
 
-    async fn upload<H: Host>(&mut self, host: &H, tier: &Tier) -> Outcome<H> {
+    async fn upload<H: Host>(&mut self, host: &H, tier: &Tier, now: u64) -> Outcome<H> {
         if let Some(time) = tier.next_time().filter(|_| self.uploaded.is_none()) {
             host.check_claim().await?;
             let mut writer = match tier.archived {
@@ -190,13 +288,23 @@ impl Archiver {
             if !host.fill(&mut builder, tier.pending.end).await? {
                 return Ok(());
             }
-            let (bytes, head) = writer.finish(builder, tier.origin, host.random(), time);
+            let id = u64::from(tier.permit.run) << 32 | u64::from(host.random() as u32);
+            let (bytes, head) = writer.finish(builder, tier.origin, id, time);
             host.put(&head.last.name(), bytes).await?;
-            (self.uploaded, self.waiting_since) = (Some(head), None);
+            (self.uploaded, self.confirmed) = (Some(head), None);
         }
-        self.uploaded
-            .into_iter()
-            .for_each(|it| host.offer(Offer::Object(it)));
+        let Some(head) = self.uploaded else {
+            return Ok(());
+        };
+        if self.confirmed.is_none() {
+            self.confirmed = tier.confirm(host, &head.last, now).await?;
+        }
+        let Some(until) = self.confirmed else {
+            self.uploaded = None;
+            return Err(Error::Damaged(head.last));
+        };
+        self.waiting_since = None;
+        host.offer(Offer::Object(head, until));
         Ok(())
     }
 

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::archiver::Outcome;
 use super::{Archiver, Chain, Error, Host, Link, Name, Tier};
+use crate::topology::{Held, Permit};
 
 /// After a failure or an election, an upload may still arrive. The seconds between listings then grow
 /// from the first number to the second.
@@ -34,6 +35,34 @@ pub struct Sweeper {
     list_pause: u64,
     not_before: u64,
     refusal_pause: u64,
+    /// `None` before the first listing.
+    pub held: Option<Held>,
+    /// The [`Permit::end`] at the last listing.
+    permitted_end: u64,
+}
+
+impl Permit {
+    /// Takes the names and sizes of objects that a log with this start does not need. Returns those that may
+    /// be deleted now, and adds the others to `held`.
+    pub fn select(
+        self,
+        objects: impl IntoIterator<Item = (String, u64)>,
+        start: u64,
+        held: &mut Held,
+    ) -> Vec<String> {
+        let mut names = Vec::new();
+        for (text, size) in objects {
+            let name = Name::parse(&text);
+            let end = name.map_or(u64::MAX, |it| it.end);
+            if end <= self.end || name.is_some_and(|it| it.id >> 32 == u64::from(self.run)) {
+                names.push(text);
+            } else {
+                held.bytes += size.max(1);
+                held.end = held.end.max(end.min(start));
+            }
+        }
+        names
+    }
 }
 
 impl Sweeper {
@@ -65,8 +94,15 @@ impl Sweeper {
             return self.sweep(host, tier).await;
         }
         let expired = ..self.expired_count(tier);
-        let names = Vec::from_iter(self.known.range(expired).map(Link::name));
+        let objects = self
+            .known
+            .range(expired)
+            .map(|it| (it.name(), it.stored_size()));
+        let mut held = self.held.unwrap_or_default();
+        let names = tier.permit.select(objects, tier.start(), &mut held);
         self.delete(host, &names).await?;
+        self.held = Some(held);
+        self.permitted_end = self.permitted_end.min(tier.permit.end);
         self.known.drain(expired);
         Ok(())
     }
@@ -82,7 +118,9 @@ impl Sweeper {
             lacks_oldest && it.position > self.listed_position
                 || self.undecided.iter().any(|it| it.number <= last)
         });
-        now >= self.list_not_before && (has_garbage || now >= self.list_due)
+        let is_released =
+            tier.permit.end > self.permitted_end && self.held.is_some_and(|it| it.bytes > 0);
+        now >= self.list_not_before && (is_released || has_garbage || now >= self.list_due)
     }
 
     async fn delete<H: Host>(&mut self, host: &H, names: &[String]) -> Outcome<H> {
@@ -126,7 +164,7 @@ impl Sweeper {
             if name.end <= start && name.origin <= tier.origin
                 || is_replaced && name.origin == tier.origin
             {
-                dead.push(text.clone());
+                dead.push((text.clone(), names[text]));
             } else if !is_decided {
                 undecided.push(name);
             }
@@ -135,7 +173,10 @@ impl Sweeper {
             // A directory that is not mounted is an outage, and not damage.
             host.check_claim().await?;
         }
+        let mut held = Held::default();
+        let dead = tier.permit.select(dead, start, &mut held);
         self.delete(host, &dead).await?;
+        (self.held, self.permitted_end) = (Some(held), tier.permit.end);
         let known = links
             .iter()
             .take(if is_exact { KNOWN_COUNT_MAX } else { 0 });

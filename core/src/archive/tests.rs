@@ -7,11 +7,11 @@ use std::task::{Context, Poll, Waker};
 use super::object::{Footer, SERIES_LENGTH};
 use super::*;
 use crate::clocks::Dates;
-use crate::id::GroupId;
+use crate::id::{GroupId, Nanos};
 use crate::log::block::Block;
 use crate::log::block::message::Message;
 use crate::log::test_rng::Rng;
-use crate::topology::{Log, Retention};
+use crate::topology::{Log, Permit, Retention};
 
 #[derive(Default)]
 struct Store {
@@ -26,6 +26,7 @@ struct Store {
     refuses_deletions: bool,
     list_count: Cell<usize>,
     claim_check_count: Cell<usize>,
+    confirmed: RefCell<Vec<u64>>,
 }
 
 impl Objects for Store {
@@ -61,6 +62,10 @@ impl Host for Store {
     }
     async fn put(&self, _: &str, _: Vec<u8>) -> Result<(), ()> {
         Err(())
+    }
+    async fn confirm(&self, link: &Link) -> Result<bool, ()> {
+        self.confirmed.borrow_mut().push(link.number);
+        Ok(true)
     }
     async fn list(&self) -> Result<BTreeMap<String, u64>, ()> {
         self.list_count.update(|it| it + 1);
@@ -131,6 +136,10 @@ fn tier(head: Head, oldest: u64) -> Tier {
         pending: head.last.end..head.last.end,
         pending_size: 0,
         is_urgent: false,
+        unconfirmed: 0..0,
+        voters: <_>::default(),
+        permit: Permit { run: 0, end: 0 },
+        now: Nanos(0),
     }
 }
 
@@ -285,28 +294,34 @@ fn an_object_with_a_date_in_the_future_expires_with_a_later_one_or_after_a_perio
     });
     for (now, start) in [(1050, 0), (1100, 0), (1101, 4), (1150, 4), (1151, 8)] {
         let tier = Tier {
-            group: GroupId(1),
             log: Log {
                 retention,
                 ..Log::default()
             }
             .into(),
-            archive: 0,
-            origin: 3,
-            archived: head.map(|head| Archived {
-                start: 0,
-                position: 0,
-                head,
-            }),
             dates: Some(Dates {
                 is_confirmed: true,
                 ..Dates::at(now * 1000)
             }),
-            pending: 8..8,
-            pending_size: 0,
-            is_urgent: false,
+            ..tier(head.unwrap(), 0)
         };
         _ = finish(archiver.step(&store, &tier));
         assert_eq!(store.offered_start.get(), start, "at {now}");
+    }
+}
+
+#[test]
+fn an_object_costs_one_confirmation_and_no_read_while_the_local_limit_passes_through_it() {
+    let (mut store, mut head, mut archiver) = (Store::default(), None, Archiver::new(1));
+    for number in 0..20_u64 {
+        (head, store.now) = (Some(extend(&mut store, head, 0)), 60 * number);
+        store.read_count.set(0);
+        for wanted in [9, 8].map(|kept| (2 * number).saturating_sub(kept)) {
+            let mut tier = tier(head.unwrap(), 0);
+            tier.unconfirmed = 2 * store.confirmed.borrow().len() as u64..wanted;
+            finish(archiver.step(&store, &tier)).unwrap();
+            assert_eq!(*store.confirmed.borrow(), Vec::from_iter(0..wanted / 2));
+        }
+        assert_eq!(store.read_count.get(), 0);
     }
 }

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::{Catalog, Check, Refusal};
 use crate::id::{GroupId, NodeId};
 use crate::topology::{
-    Archive, ArchiveUse, Claim, KAFKA_GROUPS_LOG, Level, Log, Tiering, is_default,
+    Archive, ArchiveUse, Claim, Grace, GraceChange, KAFKA_GROUPS_LOG, Level, Log, Tiering,
+    is_default,
 };
 
 const LOCATION_SIZE_MAX: usize = 1024;
@@ -81,16 +82,23 @@ impl Catalog {
 
     pub(super) fn set_archive(&mut self, location: String, id: u64, takes_over: bool) {
         let generation = self.topology.archive_generation();
-        let old = self.topology.archive.take().filter(|it| it.id == id);
-        let mut it = old.unwrap_or(Archive {
+        let old = self.topology.archive.take();
+        let mut grace = old
+            .as_ref()
+            .map_or_else(Grace::default, |it| it.grace.clone());
+        // No copy of the cluster knows a new folder.
+        (grace.ended, grace.logs) = (grace.began, <_>::default());
+        let mut it = old.filter(|it| it.id == id).unwrap_or(Archive {
             id,
             claims: vec![Claim::default()],
             generation,
+            grace,
             ..Archive::default()
         });
         (it.location, it.takes_over) = (location, takes_over);
         if takes_over {
             it.nodes.clear();
+            it.grace.ended = it.grace.began;
         }
         self.topology.archive = Some(it);
     }
@@ -128,6 +136,40 @@ impl Catalog {
         });
         self.topology.revision += 1;
         Ok(())
+    }
+
+    pub(super) fn move_home(&mut self, node: NodeId, from: u32, to: u32) {
+        let known = (self.topology.archive.as_mut()).and_then(|it| it.nodes.get_mut(&node));
+        if let Some(it) = known.filter(|it| it.home == from) {
+            it.home = to;
+            self.topology.revision += 1;
+        }
+    }
+
+    pub(super) fn change_grace(&mut self, change: GraceChange, random: u64) {
+        let Some(Archive { grace, claims, .. }) = &mut self.topology.archive else {
+            return;
+        };
+        match change {
+            GraceChange::Begin { after, .. } if after != grace.began => return,
+            GraceChange::Begin { after, time } => {
+                (grace.run, grace.began) = (random as u32, time.max(after + 1));
+                // Nothing is uploaded before the first claim.
+                if *claims == [Claim::default()] {
+                    grace.ended = grace.began;
+                }
+            }
+            GraceChange::End(period) => grace.ended = period.clamp(grace.ended, grace.began),
+            GraceChange::Hold(logs) => {
+                for (group, held) in logs {
+                    // The report of a log's leader can arrive after the log is deleted.
+                    if held.end == u64::MAX || self.topology.logs.contains_key(&group) {
+                        grace.hold(group, held);
+                    }
+                }
+            }
+        }
+        self.topology.revision += 1;
     }
 
     /// Adds a claim above `seen`, which is the newest in the store.
@@ -200,6 +242,7 @@ impl Catalog {
     /// Keeps the objects of groups that a recovery loses.
     pub(super) fn spare_objects(&mut self, first: GroupId, count: u32) {
         if let Some(archive) = &mut self.topology.archive {
+            archive.grace.logs.remove(&first);
             archive
                 .lost
                 .push(first..GroupId(first.0.saturating_add(count)));

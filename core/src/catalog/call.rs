@@ -129,8 +129,13 @@ pub enum Local {
     /// `Option<String>`: why the node cannot use the archive with this location and id.
     ProbeArchive(String, u64),
     /// `Option<(Claim, bool)>`: the newest claim that the node finds in the archive with this location and id,
-    /// and whether the marker with this number is there. Release 0.1.3 refuses it.
+    /// and whether the marker with this number is there. Only release 0.1.4 writes markers, and 0.1.3 refuses it.
     FindMarker(String, u64, u64),
+    /// `Option<bool>`: whether the archive at this location has an object with this path and size, if the node
+    /// can tell. Release 0.1.4 refuses this request and the next.
+    FindObject(String, String, u64),
+    /// `Option<Duration>`: the time since all nodes started, if the node knows it.
+    RunAge,
     /// `Result<Imported, ImportError>`. A zero byte and the blocks follow the request's JSON.
     Import(Import),
 }

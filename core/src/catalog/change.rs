@@ -127,6 +127,9 @@ pub enum Change {
     /// One step of healing, which leaves these nodes alone.
     #[doc(hidden)]
     Heal(Vec<NodeId>),
+    /// The seconds for which deletions in the archive wait after a start of all nodes.
+    #[doc(hidden)]
+    ArchiveGrace(u64),
 }
 
 impl Change {

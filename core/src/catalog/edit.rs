@@ -84,6 +84,10 @@ impl Catalog {
                 takes_over,
             } => self.set_archive(location, id, takes_over),
             Edit::AbandonArchive { location, id } => self.abandon_archive(location, id),
+            Edit::ArchiveGrace { seconds } => {
+                let archive = self.topology.archive.as_mut();
+                archive.ok_or_else(Refusal::outdated)?.grace.seconds = Some(seconds);
+            }
             Edit::HealAfter { millis } => self.heal_after_ms = millis,
             Edit::SetLevel { level } => self.raise_level(level),
             Edit::Unregister { nodes } => self.remove_members(&nodes),

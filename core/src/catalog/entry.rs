@@ -12,7 +12,9 @@ use super::settings::Settings;
 use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease;
 use crate::limits::VOTER_COUNT_MAX;
-use crate::topology::{Claim, Compaction, Granularity, Level, Retention, Settled, is_default};
+use crate::topology::{
+    Claim, Compaction, GraceChange, Granularity, Level, Retention, Settled, is_default,
+};
 
 /// One record of the catalog log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,13 +77,22 @@ pub enum Action {
     /// The planner has refused a change.
     Refuse(Refusal),
     /// A node has found this claim in the archive, and wants to write a newer one. From level 3 on.
-    ClaimArchive { seen: Claim },
+    ClaimArchive {
+        seen: Claim,
+    },
     /// See [`ArchiveUse`](crate::topology::ArchiveUse). From level 4 on.
     UseArchive {
         node: NodeId,
         home: u32,
         is_cut_off: bool,
     },
+    /// A running node has got another address, and so another home. This and the next are from level 5 on.
+    MoveHome {
+        node: NodeId,
+        from: u32,
+        to: u32,
+    },
+    Grace(GraceChange),
 }
 
 /// A planned change.
@@ -142,6 +153,10 @@ pub enum Edit {
     AbandonArchive {
         location: String,
         id: u64,
+    },
+    /// From level 5 on.
+    ArchiveGrace {
+        seconds: u64,
     },
     Move(Moves),
     /// Starts reassignments, or joins those that are running. From level 3 on.

@@ -378,6 +378,8 @@ impl Catalog {
                 home,
                 is_cut_off,
             } => self.use_archive(node, home, is_cut_off)?,
+            Action::MoveHome { node, from, to } => self.move_home(node, from, to),
+            Action::Grace(change) => self.change_grace(change, id),
             Action::Refuse(refusal) => return Err(refusal),
             Action::Request { .. } => return Err(Refusal::outdated()),
         }

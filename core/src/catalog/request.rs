@@ -220,6 +220,7 @@ fn change_subjects(change: &Change) -> Vec<Subject> {
         | Change::ThrottleMoves(_)
         | Change::SetArchive(..)
         | Change::TakeOverArchive
+        | Change::ArchiveGrace(_)
         | Change::AbandonArchive(..)
         | Change::Cancel(_)
         | Change::Upgrade

@@ -11,7 +11,7 @@ use crate::archive::ArchivedPart;
 use crate::gossip::State;
 use crate::id::{GroupId, NodeId, UnixSeconds};
 use crate::topology::Retention;
-use crate::topology::{CATALOG, Compaction, Tiering, Topology, is_default};
+use crate::topology::{CATALOG, Compaction, Level, Tiering, Topology, is_default};
 
 /// A cluster's members, logs and operations, as one node knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,14 @@ pub struct Overview {
     /// The location of the archive for tiered storage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<String>,
+    /// The seconds of the archive's grace period.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive_grace: Option<u64>,
+    /// During that period: its end in seconds since 1970, and the bytes whose deletion waits.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive_waiting: Option<(u64, u64)>,
     /// By name.
     pub members: Vec<MemberView>,
     /// In order of creation.
@@ -299,7 +307,10 @@ impl Catalog {
             is_restoring: log.restoring.is_some(),
             settings: log.settings.clone(),
         });
+        let archive = (self.topology.archive.as_ref()).filter(|_| self.topology.level >= Level::V5);
         Overview {
+            archive_grace: archive.map(|it| it.grace.seconds()),
+            archive_waiting: archive.and_then(|it| it.grace.waiting()),
             time: None,
             earliest_time: None,
             revision: self.topology.revision,

@@ -72,6 +72,7 @@ impl<'a> Query<'a> {
             (group.log().tiering.has_been_on() && group.is_established() && is_current).then(|| {
                 let from = archived.map_or(group.start().0, |it| it.end());
                 let (cx, members) = (&self.0.cx, group.raft().membership());
+                let voters = group.raft().configuration();
                 Tier {
                     group: group.id(),
                     log: group.log().clone(),
@@ -84,6 +85,10 @@ impl<'a> Query<'a> {
                     pending: from..group.end_offset().0,
                     pending_size: group.unarchived_size(),
                     is_urgent: self.0.requests.wanted_local_start(slot).0 > from,
+                    unconfirmed: self.0.requests.unconfirmed(slot, group, cx.now),
+                    voters: [voters.voters(), voters.outgoing()].map(Vec::from),
+                    permit: topology.permit(group.id()),
+                    now: cx.now,
                 }
             })
         });

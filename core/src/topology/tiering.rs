@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Retention, Topology, era_of, is_default};
+use super::{Grace, Permit, Retention, Topology, era_of, is_default};
 use crate::id::{GroupId, NodeId};
 
 /// Whether a log's records move to the archive, and how many stay on the disks.
@@ -43,6 +43,9 @@ pub struct Archive {
     pub generation: u32,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub nodes: BTreeMap<NodeId, ArchiveUse>,
+    /// Stored from [`Level::V5`](super::Level::V5) on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub grace: Grace,
 }
 
 /// What a node has reported about its use of the archive.
@@ -125,15 +128,6 @@ impl Archive {
         !self.claims.contains(&newest)
             && (newest.number == 0 || self.claims.first() > Some(&newest))
     }
-
-    /// Whether a node must take its store for a copy. It has written a marker there, and each answer has the
-    /// newest claim that another node finds, and whether that node finds the marker. A tie counts as a copy.
-    #[must_use]
-    pub fn is_outvoted(&self, answers: impl Iterator<Item = (Claim, bool)>) -> bool {
-        let votes = answers.filter(|(newest, _)| !self.has_outgrown(*newest));
-        let (same, other): (Vec<_>, Vec<_>) = votes.partition(|(_, has_marker)| *has_marker);
-        other.len() > same.len()
-    }
 }
 
 impl Claim {
@@ -160,6 +154,12 @@ impl Topology {
     pub fn is_purged(&self, group: GroupId) -> bool {
         let mut lost = self.archive.iter().flat_map(|it| &it.lost);
         self.is_deleted(group) && !lost.any(|it| it.contains(&group))
+    }
+
+    #[must_use]
+    pub fn permit(&self, group: GroupId) -> Permit {
+        let grace = self.archive.as_ref().map(|it| &it.grace);
+        grace.unwrap_or(&Grace::default()).permit(group)
     }
 
     pub(crate) fn archive_generation(&self) -> u32 {

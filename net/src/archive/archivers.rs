@@ -153,6 +153,10 @@ impl Leader {
         let has_failed = result.is_err();
         let cause = result.err().and_then(|error| match error {
             Error::Request(cause) => Some(cause),
+            Error::Damaged(link) if link.end > self.tier.pending.start => Some(format!(
+                "an object of log {} is missing after its upload",
+                self.tier.log.name
+            )),
             Error::Damaged(link) => {
                 (self.service).suspect(self.tier.group, Want::Offset(link.end - 1));
                 None
@@ -195,7 +199,10 @@ impl Service {
                     .values_mut()
                     .for_each(|it| it.0.described = None);
             }
-            tiers.retain(|it| self.claimed.get() == Some(it.archive));
+            let run = self
+                .topology_of_run()
+                .and_then(|it| Some(it.archive.as_ref()?.grace.run));
+            tiers.retain(|it| self.claimed.get() == Some(it.archive) && run == Some(it.permit.run));
             let (now, level) = (seconds_since_boot(), self.topology().level);
             let due = |it: &mut Uploader, tier: &Tier| {
                 let is_due = it.archiver.is_due(tier, now) || it.wants_description(tier, level);
@@ -205,7 +212,10 @@ impl Service {
                 is_due.then_some(tier.pending_size.min(LARGE_BODY_SIZE_MAX as u64))
             };
             uploaders.start(&tiers, Uploader::new, due, |it, tier| it.step(host(tier)));
-            let due = |it: &mut Sweeper, tier: &Tier| it.is_due(tier, now).then_some(0);
+            let due = |it: &mut Sweeper, tier: &Tier| {
+                (self.held.borrow_mut()).extend(it.held.map(|held| (tier.group, held)));
+                it.is_due(tier, now).then_some(0)
+            };
             sweepers.start(&tiers, Sweeper::default, due, |mut it, tier| {
                 let host = host(tier);
                 async move {

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use ringwood_core::catalog::Action;
 use ringwood_core::id::GroupId;
-use ringwood_core::topology::{Archive, Claim, Level};
-use tokio::sync::oneshot;
+use ringwood_core::topology::{Archive, Claim, GraceChange, Held, Level, Topology};
 use tokio::time::{Instant, sleep};
 
 use super::health::Subject;
 use super::{Folder, Service};
-use crate::clock;
+use crate::threading::lock;
 
 const PAUSE: Duration = Duration::from_millis(500);
 /// An idle node notices an outage within this time.
@@ -24,6 +23,9 @@ const PURGE_PAUSE_MAX: Duration = Duration::from_secs(3600);
 const PURGE_RETRY_PAUSE_MAX: Duration = Duration::from_secs(64);
 /// The claim is checked again after this many deletions.
 const DELETION_COUNT_MAX: usize = 1000;
+/// Each report changes the topology, so a larger cluster makes fewer.
+const REPORT_PAUSE_PER_LOG: Duration = Duration::from_millis(5);
+const REPORTED_COUNT_MAX: usize = 1000;
 const TAKE_OVER: &str = "run 'ringwood cluster set --take-over-archive'";
 
 impl Service {
@@ -47,30 +49,13 @@ impl Service {
             }
         }
         match self.claimed.get() == Some(folder.id) {
-            true => self.check_shared(&folder).await,
+            true => Ok(()),
             false => Err("this node has not written its claim yet".into()),
         }
     }
 
-    /// Fails if the other nodes use another store. A recent copy has a valid claim, and a missing mount can
-    /// reveal such a copy.
-    async fn check_shared(&self, folder: &Folder) -> Result<(), String> {
-        let check = || async {
-            let (number, (reply, answer)) = (clock::random_u64(), oneshot::channel());
-            folder.store.put(folder.marker(number), vec![0]).await?;
-            let _ = self.setup.markers.send((number, reply));
-            let is_outvoted = answer.await.unwrap_or(true);
-            // Uploads do not depend on the right to delete.
-            let _ = folder.store.delete(vec![folder.marker(number)]).await;
-            match is_outvoted {
-                false => Ok(()),
-                true => Err(format!(
-                    "the other nodes find another store at {}; check the mounts and links of that path",
-                    folder.location
-                )),
-            }
-        };
-        folder.is_shared.get_or_try_init(check).await.copied()
+    fn is_confirmed(&self, archive: &Archive) -> bool {
+        archive.confirms(self.setup.me, lock(&self.setup.standing).home)
     }
 
     /// Disputes a foreign claim, unless this cluster is known to be the copy.
@@ -89,7 +74,7 @@ impl Service {
             ));
         }
         if !archive.takes_over
-            && archive.confirms(self.setup.me, self.setup.home)
+            && self.is_confirmed(archive)
             && !folder.has(folder.dispute()).await?
         {
             // A copy may lack the right to write.
@@ -119,6 +104,16 @@ impl Service {
         let (mut renewed_at, mut checked_at, mut unwritten) =
             (Instant::now(), Instant::now(), None);
         loop {
+            if self.topology_of_run().is_none() {
+                sleep(PAUSE / 10).await;
+                continue;
+            }
+            let difference = lock(&self.setup.standing).difference.clone();
+            let error = match difference {
+                Some((path, size)) => self.find_and_compare(&path, size).await.err(),
+                None => None,
+            };
+            self.note(Subject::Difference, error);
             if renewed_at.elapsed() > RENEW_PAUSE {
                 renewed_at = Instant::now();
                 if self.ask_catalog(None).await.is_ok_and(|(_, leads)| leads) {
@@ -154,13 +149,14 @@ impl Service {
         if !takes_over {
             self.check_own(&folder, &archive, seen).await?;
         }
-        if self.topology().level >= Level::V4 && !archive.confirms(self.setup.me, self.setup.home) {
+        if self.topology().level >= Level::V4 && !self.is_confirmed(&archive) {
             return Err(format!(
                 "this may be a copy of the cluster that owns {}, because no running node has kept its directory, host and address, so it only reads there; if no other copy will run again, {TAKE_OVER}",
                 archive.location
             ));
         }
-        self.check_shared(&folder).await?;
+        // To follow a claim that only a copy of the store has would make the real store look outdated.
+        self.find_and_compare(&folder.claim(seen), 1).await?;
         if takes_over && folder.has(folder.dispute()).await? {
             folder.store.delete(vec![folder.dispute()]).await?;
         }
@@ -183,23 +179,55 @@ impl Service {
         Ok(())
     }
 
-    /// Never ends.
-    pub(super) async fn purge(&self) {
-        let (mut known, mut pause, mut due) = (BTreeSet::new(), PAUSE, Instant::now());
-        let mut retry_pause = CHECK_PAUSE;
+    /// Commits which deletions wait, so that the next start does not delay them again. Never ends.
+    pub(super) async fn report_held(&self) {
         loop {
             sleep(PAUSE).await;
             let topology = self.topology();
+            let is_new = |group, held| {
+                (topology.archive.iter()).any(|it| it.grace.needs_report(group, held))
+            };
+            self.held
+                .borrow_mut()
+                .retain(|group, held| is_new(*group, *held));
+            let logs = Vec::from_iter(
+                self.held
+                    .borrow()
+                    .clone()
+                    .into_iter()
+                    .take(REPORTED_COUNT_MAX),
+            );
+            let action = Action::Grace(GraceChange::Hold(logs.clone()));
+            if !logs.is_empty() && self.ask_catalog(Some(action)).await.is_ok() {
+                self.held
+                    .borrow_mut()
+                    .retain(|group, held| !logs.contains(&(*group, *held)));
+                let pause = PAUSE * topology.nodes.len() as u32;
+                sleep(pause + REPORT_PAUSE_PER_LOG * topology.logs.len() as u32).await;
+            }
+        }
+    }
+
+    /// Never ends.
+    pub(super) async fn purge(&self) {
+        let (mut known, mut pause, mut due) = (BTreeSet::new(), PAUSE, Instant::now());
+        let (mut retry_pause, mut ended) = (CHECK_PAUSE, None);
+        loop {
+            sleep(PAUSE).await;
+            let Some(topology) = self.topology_of_run() else {
+                continue;
+            };
             let tiered = topology
                 .logs
                 .iter()
                 .filter(|(_, it)| it.tiering.has_been_on());
             let earlier = std::mem::replace(&mut known, tiered.map(|(group, _)| *group).collect());
-            if !earlier.is_subset(&known) {
+            let period = topology.archive.as_ref().map(|it| it.grace.ended);
+            if std::mem::replace(&mut ended, period) != period || !earlier.is_subset(&known) {
                 (pause, due) = (PAUSE, Instant::now());
             }
             if Instant::now() >= due && self.claimed.get().is_some() {
-                let error = self.delete_folders().await.err();
+                let error = self.delete_folders(&topology).await.err();
                 if error.is_none() {
                     (pause, retry_pause) = (PURGE_PAUSE_MAX.min(16 * pause), CHECK_PAUSE);
                     due = Instant::now() + pause;
@@ -212,20 +240,28 @@ impl Service {
         }
     }
 
-    async fn delete_folders(&self) -> Result<(), String> {
+    async fn delete_folders(&self, topology: &Topology) -> Result<(), String> {
         if !self.ask_catalog(None).await?.1 {
             return Ok(());
         }
-        let (folder, topology) = (self.folder().await?, self.topology());
+        let folder = self.folder().await?;
         let mut names = folder.store.list(folder.path("logs")).await?;
         names.extend(folder.store.list(folder.path("names")).await?);
         let groups = names.iter().filter_map(|it| it.parse().ok().map(GroupId));
+        let waiting = topology.archive.iter().flat_map(|it| it.grace.logs.keys());
+        let groups = groups.chain(waiting.copied());
         for group in BTreeSet::from_iter(groups.filter(|it| topology.is_purged(*it))) {
-            let names = folder.store.list(folder.log(group)).await?;
+            let (objects, end) = (folder.store.sizes(folder.log(group)).await?, u64::MAX);
+            let mut held = Held { bytes: 0, end };
+            let names = topology.permit(group).select(objects, end, &mut held);
             for names in names.chunks(DELETION_COUNT_MAX) {
                 self.check_claim().await?;
                 let paths = names.iter().map(|it| folder.object(group, it));
                 self.delete(&folder, paths.collect()).await?;
+            }
+            self.held.borrow_mut().insert(group, held);
+            if held.bytes > 0 {
+                continue;
             }
             self.check_claim().await?;
             folder

@@ -43,6 +43,7 @@ pub struct Metrics {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
     Claim,
+    Difference,
     Upload(GroupId),
     Read,
     Sweep(GroupId),
@@ -98,7 +99,7 @@ impl Service {
         (self.note_delay(Subject::OverdueClaim, OVERDUE_TIME, check)).await
     }
 
-    /// Writes an object of a log. A request to S3 times out, but a write to a directory can hang for ever.
+    /// Writes an object of a log. A slow write to a directory raises the alarm long before it times out.
     pub(super) async fn write(
         &self,
         folder: &Folder,

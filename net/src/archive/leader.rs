@@ -97,18 +97,16 @@ impl Host for Leader {
         let (folder, size) = (self.folder().await?, bytes.len() as u64);
         let path = folder.object(self.tier.group, name);
         (self.service)
-            .write(&folder, self.tier.group, path.clone(), bytes)
+            .write(&folder, self.tier.group, path, bytes)
             .await?;
         self.service.count(|it| it.uploaded_bytes += size);
         // A directory may have been unmounted, mounted or replaced meanwhile.
-        self.service.check_claim().await?;
-        match self.folder().await?.has(path.clone()).await? {
-            true => Ok(()),
-            false => Err(format!(
-                "{}/{path} is missing after its upload",
-                folder.location
-            )),
-        }
+        self.service.check_claim().await
+    }
+
+    async fn confirm(&self, object: &Link) -> Result<bool, String> {
+        let folder = self.folder().await?;
+        self.service.confirm(&folder, &self.tier, object).await
     }
 
     async fn list(&self) -> Result<BTreeMap<String, u64>, String> {

@@ -4,7 +4,8 @@
 //! | --- | --- |
 //! | `store` | the interface of a store, and the cluster's folder in it |
 //! | `probe` | checks a store before it is used, and after it has failed |
-//! | `claims` | proves that no copy of the cluster uses that folder, and that the folder is no copy; deletes the objects of deleted logs |
+//! | `claims` | proves that no copy of the cluster uses that folder; deletes the objects of deleted logs |
+//! | `witnesses` | asks other nodes whether they find an object |
 //! | `archivers` | runs the archivers and sweepers of the logs that this node leads |
 //! | `leader` | their requests to the store, and the descriptions of those logs |
 //! | `reads`, `cache` | serve fetches of archived records |
@@ -20,16 +21,19 @@ mod probe;
 mod reads;
 mod salvage;
 mod store;
+mod witnesses;
 
 use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ringwood_core::catalog::Action;
-use ringwood_core::id::{NodeId, ShardId};
+use ringwood_core::catalog::call::Local;
+use ringwood_core::id::{GroupId, NodeId, ShardId};
 use ringwood_core::shard::ColdRead;
-use ringwood_core::topology::{Archive, Topology};
+use ringwood_core::topology::{Archive, Held, Level, Topology};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::health::Metrics;
@@ -40,6 +44,7 @@ pub use self::store::{Pending, Store, set_opener};
 use crate::client::ClientBuilder;
 use crate::notices::Notices;
 use crate::shards::Shards;
+use crate::threading::lock;
 
 /// How long the store may fail a request, before the request fails.
 const RETRY_TIME: Duration = Duration::from_secs(3);
@@ -48,18 +53,35 @@ const RETRY_TIME: Duration = Duration::from_secs(3);
 /// whether this node leads the catalog.
 pub(crate) type CatalogCall = (Option<Action>, oneshot::Sender<(Archive, bool)>);
 
-/// Asks the control thread whether the other nodes miss the marker with this number.
-pub(crate) type MarkerCall = (u64, oneshot::Sender<bool>);
+/// Has the control thread ask another node.
+pub(crate) type PeerCall = (
+    NodeId,
+    Local,
+    oneshot::Sender<std::io::Result<serde_json::Value>>,
+);
+
+/// Another node's [`Local::FindObject`].
+pub(crate) type Search = (String, String, u64, oneshot::Sender<Option<bool>>);
+
+/// What the thread shares with the control thread.
+#[derive(Default)]
+pub(crate) struct Standing {
+    /// See [`ArchiveUse::home`](ringwood_core::topology::ArchiveUse::home).
+    pub(crate) home: u32,
+    /// Topologies from this revision on have the [run](ringwood_core::topology::Grace) of this process.
+    pub(crate) run_revision: Option<u64>,
+    /// The path and size of an object which shows that the other nodes use another store.
+    pub(crate) difference: Option<(String, u64)>,
+}
 
 /// What the thread is given.
 pub(crate) struct Setup {
     pub(crate) me: NodeId,
-    /// See [`ArchiveUse::home`](ringwood_core::topology::ArchiveUse::home).
-    pub(crate) home: u32,
+    pub(crate) standing: Arc<Mutex<Standing>>,
     pub(crate) shards: Shards,
     pub(crate) topology: watch::Receiver<Arc<Topology>>,
     pub(crate) catalog: mpsc::UnboundedSender<CatalogCall>,
-    pub(crate) markers: mpsc::UnboundedSender<MarkerCall>,
+    pub(crate) peers: mpsc::UnboundedSender<PeerCall>,
     pub(crate) client: ClientBuilder,
     pub(crate) notices: Notices,
     pub(crate) metrics: Arc<Mutex<Metrics>>,
@@ -73,25 +95,37 @@ struct Service {
     opening: tokio::sync::Mutex<()>,
     /// The id of the archive to which this process has written a claim.
     claimed: Cell<Option<u64>>,
+    /// The deletions that wait, until the catalog has them.
+    held: RefCell<BTreeMap<GroupId, Held>>,
+    /// The nodes that have not confirmed the last object that they were asked for.
+    unhelpful: RefCell<BTreeSet<NodeId>>,
     cache: RefCell<cache::Cache>,
     salvages: salvage::Salvages,
     health: RefCell<health::Health>,
 }
 
 /// Never ends. It needs a `LocalSet`. The shards bound the reads that are unanswered.
-pub(crate) async fn run(setup: Setup, reads: mpsc::UnboundedReceiver<(ShardId, ColdRead)>) {
+pub(crate) async fn run(
+    setup: Setup,
+    reads: mpsc::UnboundedReceiver<(ShardId, ColdRead)>,
+    searches: mpsc::UnboundedReceiver<Search>,
+) {
     let it = Rc::new(Service {
         setup,
         folder: RefCell::default(),
         opening: <_>::default(),
         salvages: <_>::default(),
         claimed: Cell::default(),
+        held: RefCell::default(),
+        unhelpful: RefCell::default(),
         cache: RefCell::default(),
         health: RefCell::default(),
     });
     tokio::join!(
         it.keep_claim(),
         it.purge(),
+        it.report_held(),
+        it.answer_searches(searches),
         it.run_archivers(),
         it.serve(reads),
         it.raise_alarms(),
@@ -104,6 +138,12 @@ impl Service {
         Arc::clone(&self.setup.topology.borrow())
     }
 
+    /// `None` while the topology may have the run of the cluster from which this one was copied.
+    fn topology_of_run(&self) -> Option<Arc<Topology>> {
+        let first = lock(&self.setup.standing).run_revision.unwrap_or(u64::MAX);
+        Some(self.topology()).filter(|it| it.level < Level::V5 || it.revision >= first)
+    }
+
     /// The folder as it is now: a link may have been pointed elsewhere, or credentials replaced.
     async fn folder(&self) -> Result<Rc<Folder>, String> {
         loop {
@@ -113,7 +153,7 @@ impl Service {
             if let Some(it) = known
                 .as_ref()
                 .filter(|it| (&it.location, it.id) == (location, *id))
-                && it.store.is_current().await
+                && it.store.is_current().await?
             {
                 return Ok(Rc::clone(it));
             }

@@ -7,7 +7,6 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwood_core::archive::Name;
 use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::topology::{Archive, Claim};
-use tokio::sync::Semaphore;
 
 use super::store::Folder;
 
@@ -29,42 +28,29 @@ async fn in_time<T>(
     result.unwrap_or_else(|_| Err(format!("{location} did not answer in time")))
 }
 
-/// Reopens the folder and runs a check on it, with a timeout.
-async fn inspect<T: 'static>(
-    location: &str,
-    id: u64,
-    check: impl AsyncFnOnce(Folder) -> Result<T, String> + 'static,
-) -> Result<T, String> {
-    // A request to a mount that hangs keeps its thread, so checks must not pile up.
-    static RUNNING: Semaphore = Semaphore::const_new(16);
-    let (permit, path) = (RUNNING.try_acquire(), location.to_owned());
-    let permit = permit.map_err(|_| format!("{location} does not answer"))?;
-    let task = tokio::task::spawn_local(async move {
-        let _permit = permit;
-        check(Folder::open(&path, id, false, RETRY_TIME).await?).await
-    });
-    in_time(location, async { task.await.map_err(|it| it.to_string())? }).await
-}
-
 /// Checks that this node finds the cluster's folder, and may write, read and delete there. Returns the newest claim.
 pub(crate) async fn probe(location: &str, id: u64, me: NodeId) -> Result<Claim, String> {
-    let check = async move |folder: Folder| {
+    let check = async {
+        let folder = Folder::open(location, id, false, RETRY_TIME).await?;
         let (newest, _) = folder.claims().await?;
         folder.store.put(folder.probe(me), vec![0]).await?;
         folder.has(folder.probe(me)).await?;
         folder.store.delete(vec![folder.probe(me)]).await?;
         Ok(newest)
     };
-    inspect(location, id, check).await
+    in_time(location, check).await
 }
 
-/// The newest claim, and whether another node's marker is there. `None` if this node cannot tell.
+/// The newest claim, and whether the marker of a 0.1.4 node is there. `None` if this node cannot tell.
 pub(crate) async fn find_marker(location: &str, id: u64, number: u64) -> Option<(Claim, bool)> {
-    let check = async move |folder: Folder| {
-        let has_marker = folder.has(folder.marker(number)).await?;
+    let check = async {
+        let folder = Folder::open(location, id, false, RETRY_TIME).await?;
+        let has_marker = folder
+            .has(folder.path(format!("marker-{number:016x}")))
+            .await?;
         Ok((folder.claims().await?.0, has_marker))
     };
-    inspect(location, id, check).await.ok()
+    in_time(location, check).await.ok()
 }
 
 impl Folder {

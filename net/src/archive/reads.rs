@@ -128,7 +128,8 @@ impl Service {
         name: String,
         range: Range<u64>,
     ) -> Result<Bytes, String> {
-        let (folder, size) = (self.folder().await?, range.end - range.start);
+        let (folder, first) = (self.folder().await?, range.start);
+        let size = range.end - first;
         let bytes = folder
             .store
             .read(folder.object(group, &name), range)
@@ -140,6 +141,10 @@ impl Service {
         if (bytes.len() as u64) < size {
             // A directory that is not mounted is an outage, and not damage.
             folder.claims().await?;
+        }
+        if bytes.is_empty() {
+            self.compare(&folder, &folder.object(group, &name), first + 1, false)
+                .await?;
         }
         Ok(bytes)
     }

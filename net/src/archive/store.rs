@@ -36,7 +36,7 @@ pub trait Store {
     fn delete(&self, names: Vec<String>) -> Pending<'_, ()>;
 
     /// False if opening it again would give another directory or other credentials.
-    fn is_current(&self) -> LocalBoxFuture<'_, bool>;
+    fn is_current(&self) -> Pending<'_, bool>;
 }
 
 /// Lets all nodes of this process use an archive.
@@ -48,8 +48,6 @@ pub(crate) struct Folder {
     pub(super) location: String,
     pub(super) id: u64,
     pub(super) store: Box<dyn Store>,
-    /// Set once the other nodes are known to use this store, and not another under the same name.
-    pub(super) is_shared: tokio::sync::OnceCell<()>,
 }
 
 impl Folder {
@@ -66,7 +64,6 @@ impl Folder {
             store: open(location.into(), creates, retry_time).await?,
             location: location.into(),
             id,
-            is_shared: <_>::default(),
         })
     }
 
@@ -100,14 +97,18 @@ impl Folder {
         self.path("claims/disputed")
     }
 
-    /// A short-lived object. Its name is new each time, so no node has cached its absence.
-    pub(super) fn marker(&self, number: u64) -> String {
-        self.path(format_args!("marker-{number:016x}"))
-    }
-
     /// A read is cheaper than a listing, and does not lag.
     pub(super) async fn has(&self, name: String) -> Result<bool, String> {
-        Ok(!self.store.read(name, 0..1).await?.is_empty())
+        self.has_whole(&name, 1).await
+    }
+
+    pub(super) async fn has_whole(&self, name: &str, size: u64) -> Result<bool, String> {
+        let last = size.saturating_sub(1);
+        Ok(!self
+            .store
+            .read(name.into(), last..last + 1)
+            .await?
+            .is_empty())
     }
 
     /// In ascending order.

@@ -1,20 +1,20 @@
 //! Starts the thread of tiered storage, lets it use the catalog, and reports this node's use of the archive.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ringwood_core::catalog::Action;
-use ringwood_core::catalog::call::Local;
+use ringwood_core::catalog::call::{CallError, Local};
 use ringwood_core::frame::sum::crc32c;
-use ringwood_core::topology::{Archive, Claim, Level};
-use tokio::sync::mpsc;
+use ringwood_core::topology::{Archive, CATALOG, GraceChange, Level};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::{Control, TIMEOUT};
-use crate::archive::{self, MarkerCall, Setup};
+use crate::archive::{self, PeerCall, Search, Setup, Standing};
 use crate::client::loopback;
 use crate::clock;
 use crate::threading::{TaskThread, lock};
@@ -23,8 +23,33 @@ const REPORT_PAUSE: Duration = Duration::from_millis(100);
 /// While the store fails, the pause between its probes doubles from the first to the second.
 const PROBE_PAUSE_MIN: Duration = Duration::from_secs(1);
 const PROBE_PAUSE_MAX: Duration = Duration::from_secs(32);
-/// The nodes that are asked whether they find a marker.
-const WITNESS_COUNT_MAX: usize = 6;
+const GRACE_PAUSE: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(super) struct State {
+    standing: Arc<Mutex<Standing>>,
+    searches: OnceCell<mpsc::UnboundedSender<Search>>,
+    /// When this process joined the [run](ringwood_core::topology::Grace), and the run's age then. It is only
+    /// in memory, so no copy of the disks has it.
+    joined: Cell<Option<(Instant, Duration)>>,
+}
+
+impl State {
+    pub(super) fn run_age(&self) -> Option<Duration> {
+        self.joined
+            .get()
+            .map(|(at, age)| age.saturating_add(at.elapsed()))
+    }
+
+    pub(super) async fn find(&self, location: String, path: String, size: u64) -> Option<bool> {
+        let (reply, answer) = oneshot::channel();
+        self.searches
+            .get()?
+            .send((location, path, size, reply))
+            .ok()?;
+        answer.await.ok()?
+    }
+}
 
 /// See [`ArchiveUse::home`](ringwood_core::topology::ArchiveUse::home). No tool copies an inode's number or birth time.
 fn home_of(dir: &Path, address: &str) -> std::io::Result<u32> {
@@ -50,63 +75,121 @@ impl Control {
             .await
             .map(|it| it.nodes[&self.me()].address.clone())
             .unwrap_or_default();
-        let home = loop {
-            let address = address.clone();
-            match self
-                .on_disk(move |dir, _| home_of(dir, &address).map_err(|it| it.to_string()))
-                .await
-            {
-                Ok(home) => break home,
-                Err(_) => sleep(TIMEOUT).await,
-            }
-        };
-        let ((markers, calls), has_copy) = (mpsc::unbounded_channel(), Cell::new(false));
+        let (home, (peers, calls)) = (self.home_at(&address).await, mpsc::unbounded_channel());
+        lock(&self.archive.standing).home = home;
         tokio::join!(
-            self.serve_archive_thread(home, markers),
-            self.search_for_markers(calls, &has_copy),
-            self.report_archive_use(home, &has_copy)
+            self.serve_archive_thread(peers),
+            self.relay(calls),
+            self.keep_grace(),
+            self.report_archive_use(address, home)
         );
     }
 
-    /// Asks a few nodes for each marker, and keeps the latest result in `has_copy`.
-    async fn search_for_markers(
-        &self,
-        mut calls: mpsc::UnboundedReceiver<MarkerCall>,
-        has_copy: &Cell<bool>,
-    ) {
-        while let Some((number, reply)) = calls.recv().await {
-            let Some(archive) = self.published().archive.clone() else {
-                continue;
-            };
-            let (mut nodes, _) = self.alive_and_suspect();
-            nodes.retain(|it| *it != self.me());
-            // Different nodes ask different others.
-            nodes.sort_by_key(|it| it.0.wrapping_sub(self.me().0));
-            nodes.truncate(WITNESS_COUNT_MAX);
-            let request = Local::FindMarker(archive.location.clone(), archive.id, number);
-            let answers = self.ask_all::<Option<(Claim, bool)>>(nodes, request).await;
-            has_copy.set(archive.is_outvoted(answers.into_values().filter_map(|it| it.ok()?.1)));
-            let _ = reply.send(has_copy.get());
+    async fn home_at(&self, address: &str) -> u32 {
+        loop {
+            let address = address.to_owned();
+            let home =
+                self.on_disk(move |dir, _| home_of(dir, &address).map_err(|it| it.to_string()));
+            match home.await {
+                Ok(home) => return home,
+                Err(_) => sleep(TIMEOUT).await,
+            }
         }
     }
 
-    async fn serve_archive_thread(&self, home: u32, markers: mpsc::UnboundedSender<MarkerCall>) {
+    async fn relay(&self, mut calls: mpsc::UnboundedReceiver<PeerCall>) {
+        while let Some((node, request, reply)) = calls.recv().await {
+            let mut reply = Some(reply);
+            tokio::task::spawn_local(self.ask_each(vec![node], request, move |_, answer| {
+                let _ = reply.take().map(|it| it.send(answer.map(|it| it.1)));
+            }));
+        }
+    }
+
+    /// Learns the run's age from the catalog's voters. If none knows it, all have started, and a run begins.
+    pub(super) async fn join_run(&self) -> Result<(), CallError> {
+        if self.archive.run_age().is_some() || self.catalog().topology().level < Level::V5 {
+            return Ok(());
+        }
+        self.catch_up().await?;
+        let after = self.catalog().require_archive()?.grace.began;
+        let voters = self.catalog().topology().logs[&CATALOG].voters.to_vec();
+        let ages = self
+            .ask_all::<Option<Duration>>(voters.clone(), Local::RunAge)
+            .await;
+        let age = ages.into_values().filter_map(|it| it.ok()?.1).min();
+        if age.is_none() {
+            // Another node may have only its own clock.
+            let dates = self
+                .shared
+                .clocks
+                .dates(&voters)
+                .filter(|_| voters.contains(&self.me()));
+            let starting = || CallError::Unavailable("the cluster is starting".into());
+            let time = dates.ok_or_else(starting)?.latest.div_ceil(1000);
+            let action = Action::Grace(GraceChange::Begin { after, time });
+            self.propose(clock::random_u64(), action).await?;
+        }
+        self.catch_up().await?;
+        self.archive
+            .joined
+            .set(Some((Instant::now(), age.unwrap_or_default())));
+        lock(&self.archive.standing).run_revision = Some(self.catalog().topology().revision);
+        Ok(())
+    }
+
+    /// Joins the run, and as the catalog's leader ends the grace periods.
+    async fn keep_grace(&self) {
+        let due = || {
+            let (catalog, age) = (
+                self.catalog(),
+                self.leading.get().and(self.archive.run_age())?,
+            );
+            let dates = self
+                .shared
+                .clocks
+                .dates(&catalog.topology().logs.get(&CATALOG)?.voters)?;
+            catalog
+                .require_archive()
+                .ok()?
+                .grace
+                .due(age.as_secs(), dates.earliest / 1000)
+        };
+        loop {
+            let _ = self.join_run().await;
+            if let Some(change) = due().map(GraceChange::End) {
+                let _ = self
+                    .propose(clock::random_u64(), Action::Grace(change))
+                    .await;
+            }
+            sleep(GRACE_PAUSE).await;
+        }
+    }
+
+    async fn serve_archive_thread(&self, peers: mpsc::UnboundedSender<PeerCall>) {
         let (catalog, mut calls) = mpsc::unbounded_channel();
         let _thread = loop {
             let setup = Setup {
                 me: self.me(),
-                home,
+                standing: Arc::clone(&self.archive.standing),
                 shards: self.setup.shards.clone(),
                 topology: self.shared.published.subscribe(),
                 catalog: catalog.clone(),
-                markers: markers.clone(),
+                peers: peers.clone(),
                 client: loopback::own_client(self.setup.listening, &self.setup.security),
                 notices: self.setup.notices.clone(),
                 metrics: Arc::clone(&self.shared.archive_metrics),
             };
             let (sender, reads) = mpsc::unbounded_channel();
-            match TaskThread::start("archive", || archive::run(setup, reads)) {
-                Ok(thread) => break (thread, self.cold_reads.set(sender)),
+            let (searcher, searches) = mpsc::unbounded_channel();
+            match TaskThread::start("archive", || archive::run(setup, reads, searches)) {
+                Ok(thread) => {
+                    break (
+                        thread,
+                        self.cold_reads.set(sender),
+                        self.archive.searches.set(searcher),
+                    );
+                }
                 Err(error) => {
                     (self.setup.notices).report(format!(
                         "cannot start the thread of tiered storage: {error}"
@@ -132,7 +215,7 @@ impl Control {
         }
     }
 
-    async fn report_archive_use(&self, home: u32, has_copy: &Cell<bool>) {
+    async fn report_archive_use(&self, mut address: String, mut home: u32) {
         let (node, mut pause, mut due) = (self.me(), PROBE_PAUSE_MIN, Instant::now());
         loop {
             sleep(REPORT_PAUSE).await;
@@ -148,8 +231,20 @@ impl Control {
             if !is_cut_off && !lock(&self.shared.archive_metrics).is_failing {
                 (pause, due) = (PROBE_PAUSE_MIN, Instant::now());
             } else if Instant::now() >= due && archive.confirms(node, home) {
-                is_cut_off = has_copy.get() || self.is_cut_off(archive).await;
+                let has_copy = lock(&self.archive.standing).difference.is_some();
+                is_cut_off = has_copy || self.is_cut_off(archive).await;
                 (pause, due) = (PROBE_PAUSE_MAX.min(2 * pause), Instant::now() + pause);
+            }
+            let own = self.catalog().topology().nodes.get(&node).cloned();
+            if let Some(own) = own.filter(|it| it.address != address && topology.level >= Level::V5)
+            {
+                let (from, to) = (home, self.home_at(&own.address).await);
+                let action = Action::MoveHome { node, from, to };
+                if self.propose(clock::random_u64(), action).await.is_ok() {
+                    (address, home) = (own.address.clone(), to);
+                    lock(&self.archive.standing).home = to;
+                }
+                continue;
             }
             let needs_report = |it: &Archive| it.needs_report(node, home, is_cut_off);
             if self

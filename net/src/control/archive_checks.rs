@@ -38,6 +38,8 @@ impl Control {
                 self.check_new(location, *id).await?;
             }
             (Change::TakeOverArchive, Some(old)) => {
+                // The grace period must begin before the change ends it.
+                self.join_run().await?;
                 let probed = archive::probe(&old.location, old.id, self.me()).await;
                 probed.map_err(|cause| self.cannot_use(self.me(), &cause, true))?;
             }

@@ -132,6 +132,7 @@ struct Control {
     follower: RefCell<Follower>,
     /// After a recovery, the revision that records the position in the log; otherwise 0.
     first_usable_revision: u64,
+    archive: archive::State,
     client: OnceCell<Client>,
     /// Leads to the thread of tiered storage, once that runs.
     cold_reads: OnceCell<mpsc::UnboundedSender<(ShardId, ColdRead)>>,
@@ -243,6 +244,7 @@ impl Control {
             setup,
             shared,
             client: OnceCell::new(),
+            archive: <_>::default(),
             cold_reads: OnceCell::new(),
             changed: watch::Sender::default(),
             handovers: watch::Sender::default(),

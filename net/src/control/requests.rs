@@ -330,6 +330,10 @@ impl Control {
             Local::FindMarker(location, id, number) => {
                 return Ok(encode(&archive::find_marker(&location, id, number).await));
             }
+            Local::FindObject(location, path, size) => {
+                return Ok(encode(&self.archive.find(location, path, size).await));
+            }
+            Local::RunAge => return Ok(encode(&self.archive.run_age())),
             Local::Import(request) => {
                 let (reply, answer) = oneshot::channel();
                 let command = Command::Import(request, data.slice(data.len().min(1)..), reply);

@@ -24,6 +24,9 @@ pub(super) const PARALLEL_COUNT_MAX: usize = 128;
 /// A frozen node delays the plan of a creation by this much.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
+/// A store may take 30 s to answer the node that is asked.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(35);
+
 /// For each node, the address that worked and its answer.
 type Answers<T> = BTreeMap<NodeId, io::Result<(String, T)>>;
 
@@ -36,6 +39,10 @@ async fn ask(
     request: Local,
     decode: Decoder,
 ) -> io::Result<(String, AnyReply)> {
+    let limit = match request {
+        Local::FindObject(..) => SEARCH_TIMEOUT,
+        _ => TIMEOUT,
+    };
     let open = |address: String| {
         let tls = tls.clone();
         async move { (Channel::open(&address, cluster, tls).await, address) }
@@ -66,7 +73,7 @@ async fn ask(
         }
         Err(failure)
     };
-    timeout(TIMEOUT, ask).await?
+    timeout(limit, ask).await?
 }
 
 /// Whether a node of another cluster with the same id has answered.

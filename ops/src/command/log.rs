@@ -128,7 +128,7 @@ async fn trim(
         {
             output::message(format!(
                 "bytes to delete: {}",
-                extent.below(before).bytes_text()
+                extent.below(before).bytes_text(&client).await
             ));
         }
         let text =

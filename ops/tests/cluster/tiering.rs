@@ -2,6 +2,7 @@
 
 mod administration;
 
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -54,8 +55,21 @@ pub(crate) fn point(link: &Path, target: &Path) {
     std::fs::rename(new, link).unwrap();
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     succeed(command("cp", "-a").arg(from).arg(to), "");
+}
+
+/// Puts a snapshot's contents back. The directory keeps its inode, as on a cloned machine.
+pub(crate) fn roll_back(dir: &Path, snapshot: &Path) {
+    let delete = ["-mindepth", "1", "-delete"];
+    succeed(command("find", "-H").arg(dir).args(delete), "");
+    copy(&snapshot.join("."), &dir.join("."));
+}
+
+pub(crate) fn await_waiting_deletions(fleet: &Fleet) {
+    fleet.await_overview("deletions wait", |it| {
+        it.archive_waiting.is_some_and(|it| it.1 > 0)
+    });
 }
 
 #[track_caller]
@@ -226,10 +240,20 @@ fn a_directory_whose_writes_hang_raises_the_alarm_and_loses_nothing() {
     fleet.feed("append a", "before\n");
     fleet.await_eviction("a");
 
+    let backup = format!("backup create {}/node-1/backup", home.path().display());
+    fleet.run(&backup);
+    let mut backup = fleet.command(&format!("{backup} --timeout 5s"));
     let frozen = file_systems[0].freeze();
     fleet.feed("append a", "during\n");
+    let mut backup = backup.stderr(Stdio::piped()).spawn().unwrap();
+    // The kernel ends the process only after the thaw.
+    let mut lines = BufReader::new(backup.stderr.take().unwrap()).lines();
+    let message = std::thread::spawn(move || lines.next().unwrap().unwrap());
     fleet.await_alarm("is slow or does not answer");
+    eventually("the backup gives up", || message.is_finished());
     drop(frozen);
+    assert_eq!(backup.wait().unwrap().code(), Some(5));
+    assert!(message.join().unwrap().contains("no answer"));
     fleet.await_eviction("a");
     assert_eq!(fleet.run("read a"), "before\nduring\n");
 }

@@ -132,6 +132,8 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             | Local::EnableCatalog
             | Local::ProbeArchive(..)
             | Local::FindMarker(..)
+            | Local::FindObject(..)
+            | Local::RunAge
             | Local::MarkLevel(_)
             | Local::LatestLevel
             | Local::BalanceLeaders,
@@ -171,6 +173,7 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         | Change::ThrottleMoves(_)
         | Change::SetArchive(..)
         | Change::TakeOverArchive
+        | Change::ArchiveGrace(_)
         | Change::AbandonArchive(..)
         | Change::Cancel(_)
         | Change::Upgrade

@@ -369,6 +369,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!({"cancel": 1}), ADMINS),
         (json!("upgrade"), ADMINS),
         (json!({"set_archive": ["/a", 1]}), ADMINS),
+        (json!({"archive_grace": 1}), ADMINS),
         (json!("take_over_archive"), ADMINS),
         (json!({"abandon_archive": ["/a", 1]}), ADMINS),
         (json!({"grant": {"user": "u", "grants": []}}), ADMINS),
@@ -399,6 +400,8 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("snapshot"), ADMINS),
         (json!("latest_level"), "node"),
         (json!({"probe_archive": ["/a", 1]}), "node"),
+        (json!({"find_object": ["/a", "b", 1]}), "node"),
+        (json!("run_age"), "node"),
         (json!({"find_marker": ["/a", 1, 2]}), "node"),
         (
             json!({"import": {"group": 1, "source": 1, "first": 0, "start": 0, "fence": 0}}),

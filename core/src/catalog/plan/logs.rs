@@ -217,6 +217,14 @@ impl Planner<'_> {
         Ok(Edit::AbandonArchive { location, id })
     }
 
+    pub(super) fn archive_grace(&mut self, seconds: u64) -> Result<Edit, Refusal> {
+        self.catalog.require_level(Level::V5, "grace periods")?;
+        self.catalog.require_archive()?;
+        self.plan.summary = format!("set the archive's grace period to {seconds} s");
+        self.step("after a start of all nodes, keep older objects for that long");
+        Ok(Edit::ArchiveGrace { seconds })
+    }
+
     /// `None` takes over the present archive.
     pub(super) fn set_archive(&mut self, new: Option<(&str, u64)>) -> Result<Edit, Refusal> {
         let (location, id) = match new {

@@ -90,6 +90,7 @@ impl Catalog {
             Change::LimitMoveRate(limit) => planner.limit_move_rate(*limit),
             Change::ThrottleMoves(limit) => planner.throttle_moves(*limit),
             Change::SetArchive(location, id) => planner.set_archive(Some((location, *id))),
+            Change::ArchiveGrace(seconds) => planner.archive_grace(*seconds),
             Change::TakeOverArchive => planner.set_archive(None),
             Change::AbandonArchive(location, id) => planner.abandon_archive(location, *id),
             Change::Cancel(id) => planner.cancel(*id),

@@ -1,6 +1,7 @@
-//! Which nodes may claim the archive.
+//! Which nodes may claim the archive, and when they may delete there.
 
 use super::*;
+use crate::topology::{Claim, GraceChange, Held};
 
 /// Reports the homes of nodes 1 to 3 in turn, twice. Returns how many may then write a claim.
 fn start(cluster: &mut Cluster, homes: [u32; 3]) -> usize {
@@ -40,17 +41,25 @@ fn only_a_cluster_with_a_node_in_its_old_home_may_claim_the_archive() {
 }
 
 #[test]
-fn a_store_is_a_copy_unless_most_nodes_with_a_current_store_share_it() {
-    use crate::topology::{Archive, Claim};
-    let [old, current] = [1, 2].map(|number| Claim { number, random: 0 });
-    let archive = Archive {
-        claims: vec![current],
-        ..Archive::default()
+fn each_start_delays_new_deletions_and_none_that_wait_already() {
+    const DAY: u64 = 86_400;
+    let (cluster, seen) = (&mut Cluster::new(3, 1), Claim::default());
+    cluster.change(Change::SetArchive("/a".into(), 1)).unwrap();
+    cluster.commit(Action::ClaimArchive { seen }).unwrap();
+    let mut change = |it| {
+        cluster.commit(Action::Grace(it)).unwrap();
+        cluster.state().require_archive().unwrap().grace.clone()
     };
-    let (same, other, outdated) = ((current, true), (current, false), (old, false));
-    let cases: [&[_]; 5] = [&[], &[same, other], &[outdated], &[other], &[other, other]];
-    assert_eq!(
-        cases.map(|it| archive.is_outvoted(it.iter().copied())),
-        [false, false, false, true, true]
-    );
+    // All nodes start daily, and then trim one more record.
+    for day in 1..10 {
+        let (after, time) = ((day - 1) * DAY, day * DAY);
+        let begin = GraceChange::Begin { after, time };
+        assert_eq!(change(begin.clone()), change(begin));
+        let held = Held { bytes: 1, end: day };
+        let grace = change(GraceChange::Hold(vec![(GroupId(1), held)]));
+        assert!(grace.due(0, u64::MAX) < Some(time), "a wall clock ends it");
+        assert_eq!(grace.due(3 * DAY, 0), Some(time));
+        let grace = change(GraceChange::End(grace.due(0, time).unwrap_or(0)));
+        assert_eq!(grace.permit(GroupId(1)).end, day.saturating_sub(3));
+    }
 }

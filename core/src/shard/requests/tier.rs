@@ -3,15 +3,17 @@
 //! Like trims they may use the journal's reserve, so that an upload can free a full disk. They therefore go
 //! one at a time, and the others wait here.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::expiry::Expiry;
 use super::{Requests, RequestsState};
-use crate::archive::{Archived, Head, Offer};
+use crate::archive::{Archived, Head, Link, Offer};
 use crate::frame::code::TrimOutcome;
-use crate::id::{GroupId, Index, Offset};
+use crate::id::{GroupId, Index, Nanos, Offset};
 use crate::log::state::log_state::Change;
 use crate::shard::common::Slot;
+use crate::shard::replicas::Group;
 use crate::topology::Retention;
 
 #[derive(Debug, Default)]
@@ -20,12 +22,44 @@ pub(super) struct TierWork {
     pub(super) start: Offset,
     pub(super) local_start: Offset,
     pub(super) local_expiry: Expiry,
-    object: Option<Head>,
+    object: Option<(Head, Nanos)>,
+    /// The fields of each recent [`Offer::Found`], in the order of the offsets.
+    found: Vec<(Link, Nanos)>,
     /// The fields of [`Offer::Expired`].
     expired: Option<(u64, Retention, u64, u64)>,
 }
 
+impl TierWork {
+    fn add_evidence(&mut self, link: Link, until: Nanos, now: Nanos) {
+        self.found.retain(|it| now < it.1 && it.0 != link);
+        let at = self.found.partition_point(|it| it.0.first < link.first);
+        self.found.insert(at, (link, until));
+    }
+
+    /// From the start on the disks that current evidence allows, to the start that the limits ask for.
+    fn unconfirmed(&self, group: &Group, it: &Archived, now: Nanos) -> Range<u64> {
+        let mut start = it.start.max(group.trims().start().0);
+        // Restored records are new to an age limit, and would fill the disks.
+        let wanted = match group.log().restoring.is_some() && group.log().tiering.is_on() {
+            true => it.end(),
+            false => self.local_start.0.min(it.end()),
+        };
+        for (link, until) in &self.found {
+            if now < *until && link.first <= start && link.generation() == it.head.last.generation()
+            {
+                start = start.max(link.end.min(wanted));
+            }
+        }
+        start..wanted
+    }
+}
+
 impl RequestsState {
+    pub(crate) fn unconfirmed(&self, slot: Slot, group: &Group, now: Nanos) -> Range<u64> {
+        let both = self.logs[slot].tier.as_ref().zip(group.archived());
+        both.map_or(0..0, |(work, it)| work.unconfirmed(group, it, now))
+    }
+
     pub(crate) fn wanted_local_start(&self, slot: Slot) -> Offset {
         self.logs[slot]
             .tier
@@ -41,7 +75,8 @@ impl Requests<'_> {
         };
         let work = self.requests.logs[slot].tier.get_or_insert_default();
         match offer {
-            Offer::Object(head) => work.object = Some(head),
+            Offer::Object(head, until) => work.object = Some((head, until)),
+            Offer::Found(link, until) => work.add_evidence(link, until, self.cx.now),
             Offer::Expired {
                 origin,
                 limits,
@@ -74,13 +109,10 @@ impl Requests<'_> {
             // This node does not know the log's archive yet.
             return;
         }
-        let is_restoring = group.log().restoring.is_some() && group.log().tiering.is_on();
         // Only committed objects let records go. The trim comes first, so that new objects cannot starve it.
         let local_start = match old {
             Some(it) if found < generation => it.start,
-            // Restored records are new to an age limit, and would fill the disks.
-            Some(it) if is_restoring => it.end(),
-            Some(it) => work.local_start.0.clamp(it.start, it.end()),
+            Some(it) => work.unconfirmed(group, &it, self.cx.now).start,
             None => work.start.0,
         };
         if local_start > group.trims().start().0 {
@@ -91,17 +123,16 @@ impl Requests<'_> {
             _ = self.put_archived(slot, None);
             return;
         }
-        let continues = |it: &Head| {
+        let continues = |(it, _): &(Head, Nanos)| {
             it.last.origin == origin
                 && it.previous == old.map(|old| old.head.last)
                 && (it.last.first..it.last.end).contains(&old.map_or(start, |old| old.end()))
         };
-        let Some(head) = work
-            .object
-            .take()
-            .filter(continues)
-            .or(old.map(|it| it.head))
-        else {
+        let object = work.object.take().filter(continues);
+        if let Some((head, until)) = object {
+            work.add_evidence(head.last, until, self.cx.now);
+        }
+        let Some(head) = object.map(|it| it.0).or(old.map(|it| it.head)) else {
             return;
         };
         let is_current = |it: &(u64, Retention, u64, u64)| {

@@ -128,6 +128,10 @@ impl Host for Folder<'_> {
         self.reach()
     }
 
+    async fn confirm(&self, object: &Link) -> Result<bool, ()> {
+        self.read(object, 0..1).await.map(|_| true)
+    }
+
     async fn list(&self) -> Result<BTreeMap<String, u64>, ()> {
         unreachable!("only the sweeper lists objects")
     }
@@ -260,13 +264,13 @@ impl World<'_> {
             }
             for offer in folder.offers.into_inner() {
                 match offer {
-                    Offer::Object(_) => self.note(node, "offers an object"),
+                    Offer::Object(..) => self.note(node, "offers an object"),
                     Offer::Expired { start, .. } if start > tier.start() => {
                         let blocks = self.oracle.record_blocks(tier.group);
                         check_expiry(blocks, start, self.burst_swarm.retained_size);
                         self.note(node, "offers an expiry")
                     }
-                    Offer::Expired { .. } => {}
+                    Offer::Expired { .. } | Offer::Found(..) => {}
                 }
                 self.send_late(node, Arrival::Offer(tier.group, Box::new(offer)));
             }

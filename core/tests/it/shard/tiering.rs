@@ -415,7 +415,15 @@ impl Host for Node<'_> {
     }
 
     async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), ()> {
+        if self.0.state().has_faults && self.0.below(10) == 0 {
+            // It goes to a copy of the store.
+            return Ok(());
+        }
         self.0.change(name, Some(bytes.into())).await
+    }
+
+    async fn confirm(&self, object: &Link) -> Result<bool, ()> {
+        Ok(!self.read(object, 0..1).await?.is_empty())
     }
 
     async fn list(&self) -> Result<BTreeMap<String, u64>, ()> {
@@ -581,7 +589,10 @@ fn offer(
     };
     let (leader, offer) = (
         cluster.leader(GROUP),
-        Offer::Object(Head { last, previous }),
+        Offer::Object(
+            Head { last, previous },
+            cluster.now.after(Nanos::from_millis(2400)),
+        ),
     );
     cluster.nodes[leader].tell(Event::Offer(GROUP, offer.into()));
     cluster.run(2500);
@@ -619,6 +630,21 @@ fn a_log_whose_archive_is_abandoned_keeps_all_its_local_records() {
     }
     let (start, local_start, _) = offer(cluster, 1 << 32, 5..20, None);
     assert_eq!((start, local_start), (5, 20));
+}
+
+#[test]
+fn records_leave_the_disks_only_on_current_evidence_without_a_gap() {
+    let cluster = &mut tiered();
+    let first = offer(cluster, 0, 0..5, None).2;
+    cluster.alter(GROUP, |log, _| log.tiering.local_seconds = Some(0));
+    let (_, local_start, second) = offer(cluster, 0, 5..15, first);
+    assert_eq!(local_start, 0);
+    for (link, millis, start) in [(first, 0, 0), (first, 900, 5), (second, 900, 15)] {
+        let found = Offer::Found(link.unwrap(), cluster.now.after(Nanos::from_millis(millis)));
+        let leader = cluster.leader(GROUP);
+        cluster.nodes[leader].tell(Event::Offer(GROUP, found.into()));
+        assert_eq!(offer(cluster, 0, 0..1, None).1, start);
+    }
 }
 
 #[test]

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
 use ringwood_net::archive::{self, Pending};
 
-use super::s3::{self, Retry};
+use super::s3;
+use super::store::limit::{self, Access, Idle};
 use super::store::{Store, bucket_path, directory};
 use crate::cli::exit::{Exit, Failure};
 
@@ -31,8 +31,9 @@ enum Inputs {
 }
 
 impl Inputs {
-    async fn of(location: String) -> Self {
-        let read = move || match bucket_path(&location) {
+    async fn of(location: String) -> Result<Self, Failure> {
+        let name = location.clone();
+        let read = move |_: &Idle| match bucket_path(&location) {
             Some(_) => Self::Files(
                 s3::files()
                     .iter()
@@ -44,8 +45,8 @@ impl Inputs {
                 Some((path, found.dev(), found.ino()))
             })),
         };
-        let inputs = tokio::task::spawn_blocking(read).await;
-        inputs.unwrap_or(Self::Directory(None))
+        let inputs = limit::blocking(name.as_ref(), Access::Read, ANSWER_TIMEOUT, read).await;
+        inputs.map_err(|it| Failure::new(Exit::Refused, format!("cannot open {name}: {it}")))
     }
 }
 
@@ -54,10 +55,9 @@ pub fn open(
     creates: bool,
     retry_time: Duration,
 ) -> Pending<'static, Box<dyn archive::Store>> {
-    let retry = Retry::new(retry_time, ANSWER_TIMEOUT);
     pending(async move {
-        let inputs = Inputs::of(location.clone()).await;
-        let store = Store::open_with(&location, creates, retry).await?;
+        let inputs = Inputs::of(location.clone()).await?;
+        let store = Store::open_with(&location, creates, retry_time, ANSWER_TIMEOUT).await?;
         Ok(Box::new(Opened { store, inputs }) as _)
     })
 }
@@ -108,7 +108,7 @@ impl archive::Store for Opened {
         pending(async move { self.store.delete(&names).await })
     }
 
-    fn is_current(&self) -> LocalBoxFuture<'_, bool> {
-        Box::pin(async { Inputs::of(self.store.to_string()).await == self.inputs })
+    fn is_current(&self) -> Pending<'_, bool> {
+        pending(async { Ok(Inputs::of(self.store.to_string()).await? == self.inputs) })
     }
 }

@@ -1,6 +1,7 @@
 //! The objects of a backup location or an archive: a directory, or a prefix in an S3 bucket.
 
 mod files;
+pub(super) mod limit;
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -16,13 +17,15 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
-use tokio::task::spawn_blocking;
 
+use self::limit::{Access, Idle};
 use super::s3::{self, Bucket, Retry};
 use crate::cli::exit::{Exit, Failure};
 
 /// The bytes for which a reply of unknown size gets time.
 const REPLY_SIZE: u64 = 8 << 20;
+/// A request to a directory gets one more second for this many bytes.
+const DIRECTORY_RATE_MIN: u64 = 256 << 10;
 /// Up to this many objects are deleted at a time, each with its own request.
 const DELETION_COUNT_MAX: usize = 16;
 
@@ -31,6 +34,8 @@ pub struct Store {
     location: String,
     objects: Arc<dyn ObjectStore>,
     place: Place,
+    /// The longest wait for the answer to a small request.
+    timeout: Duration,
 }
 
 #[derive(Clone)]
@@ -47,26 +52,29 @@ impl fmt::Display for Store {
 }
 
 impl Store {
-    /// With `creates`, a missing directory is created. S3 may be out of service for up to `timeout`.
+    /// With `creates`, a missing directory is created. The store may be out of service for up to `timeout`.
     pub async fn open(location: &str, creates: bool, timeout: Duration) -> Result<Self, Failure> {
-        Self::open_with(location, creates, Retry::new(timeout, timeout)).await
+        Self::open_with(location, creates, timeout, timeout).await
     }
 
     pub(super) async fn open_with(
         location: &str,
         creates: bool,
-        retry: Retry,
+        retry_time: Duration,
+        timeout: Duration,
     ) -> Result<Self, Failure> {
         let (objects, place): (Arc<dyn ObjectStore>, _) = match bucket_path(location) {
             Some(path) => {
-                let bucket = s3::open(path, retry).await?;
+                let bucket = s3::open(path, Retry::new(retry_time, timeout)).await?;
                 (Arc::new(bucket.objects()), Place::Bucket(bucket.into()))
             }
             None => {
-                let location = location.to_owned();
-                // A mount may hang.
-                let opened = spawn_blocking(move || open_directory(&location, creates)).await;
-                let (files, root) = opened.map_err(|it| Failure::new(Exit::Internal, it))??;
+                let path = location.to_owned();
+                let open = move |_: &Idle| open_directory(&path, creates);
+                let opened = limit::blocking(location.as_ref(), Access::Read, timeout, open).await;
+                let failure =
+                    |it| Failure::new(Exit::Refused, format!("cannot open {location}: {it}"));
+                let (files, root) = opened.map_err(failure)??;
                 (Arc::new(files), Place::Directory(root))
             }
         };
@@ -74,6 +82,7 @@ impl Store {
             location: location.to_owned(),
             objects,
             place,
+            timeout,
         })
     }
 
@@ -85,13 +94,28 @@ impl Store {
     }
 
     /// Sends a request that moves about `size` bytes.
-    async fn send<T, F>(&self, size: u64, request: impl Fn() -> F) -> Result<T, Error>
+    async fn send<T: Send + 'static, F>(
+        &self,
+        access: Access,
+        name: &str,
+        size: u64,
+        request: impl Fn(Arc<dyn ObjectStore>, Path) -> F,
+    ) -> Result<T, Error>
     where
-        F: Future<Output = Result<T, Error>>,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        match self.bucket() {
-            Some(bucket) => bucket.retry.run(size, request).await,
-            None => request().await,
+        let request = || request(Arc::clone(&self.objects), name.into());
+        match &self.place {
+            Place::Bucket(bucket) => bucket.retry.run(size, request).await,
+            Place::Directory(root) => {
+                let time =
+                    Duration::from_secs(size / DIRECTORY_RATE_MIN).saturating_add(self.timeout);
+                let result = limit::run(root, access, time, |_| request()).await;
+                result.map_err(|it| Error::Generic {
+                    store: "directory",
+                    source: it.into(),
+                })?
+            }
         }
     }
 
@@ -123,14 +147,18 @@ impl Store {
     }
 
     async fn write(&self, name: &str, bytes: Bytes, mode: PutMode) -> Result<(), Error> {
-        let path = Path::from(name);
-        let put = || (self.objects).put_opts(&path, bytes.clone().into(), mode.clone().into());
-        self.send(bytes.len() as u64, put).await.map(drop)
+        let put = self.send(Access::Write, name, bytes.len() as u64, |objects, path| {
+            let (bytes, mode) = (bytes.clone().into(), mode.clone().into());
+            async move { objects.put_opts(&path, bytes, mode).await }
+        });
+        put.await.map(drop)
     }
 
     async fn read(&self, name: &str) -> Result<Bytes, Error> {
-        let get = || async { self.objects.get(&name.into()).await?.bytes().await };
-        self.send(REPLY_SIZE, get).await
+        self.send(Access::Read, name, REPLY_SIZE, |objects, path| async move {
+            objects.get(&path).await?.bytes().await
+        })
+        .await
     }
 
     pub(super) async fn get(&self, name: &str) -> Result<Bytes, Failure> {
@@ -142,29 +170,33 @@ impl Store {
 
     /// Returns fewer bytes if the object is missing or truncated.
     pub(super) async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, Failure> {
-        let path = Path::from(name);
-        let get = || async {
-            match self.objects.get_range(&path, range.clone()).await {
-                Err(Error::NotFound { .. }) => Ok(Bytes::new()),
-                // Stores differ in how they refuse a range that exceeds the object.
-                Err(error) => match self.objects.head(&path).await.map(|it| it.size) {
-                    Ok(size) if size <= range.start => Ok(Bytes::new()),
-                    Ok(size) if size < range.end => {
-                        self.objects.get_range(&path, range.start..size).await
-                    }
-                    _ => Err(error),
-                },
-                result => result,
-            }
-        };
-        let result = self.send(range.end - range.start, get).await;
-        result.map_err(|it| self.failure("read from", &it))
+        let Range { start, end } = range;
+        let get = self.send(
+            Access::Read,
+            name,
+            end - start,
+            |objects, path| async move {
+                match objects.get_range(&path, start..end).await {
+                    Err(Error::NotFound { .. }) => Ok(Bytes::new()),
+                    // Stores differ in how they refuse a range that exceeds the object.
+                    Err(error) => match objects.head(&path).await.map(|it| it.size) {
+                        Ok(size) if size <= start => Ok(Bytes::new()),
+                        Ok(size) if size < end => objects.get_range(&path, start..size).await,
+                        _ => Err(error),
+                    },
+                    result => result,
+                }
+            },
+        );
+        get.await.map_err(|it| self.failure("read from", &it))
     }
 
     /// `None` if the object is missing. Unlike a listing, this does not lag in any store.
     pub(super) async fn head(&self, name: &str) -> Result<Option<ObjectMeta>, Failure> {
-        let path = Path::from(name);
-        match self.send(0, || self.objects.head(&path)).await {
+        let head = self.send(Access::Read, name, 0, |objects, path| async move {
+            objects.head(&path).await
+        });
+        match head.await {
             Err(Error::NotFound { .. }) => Ok(None),
             found => found.map(Some).map_err(|it| self.failure("read from", &it)),
         }
@@ -173,7 +205,10 @@ impl Store {
     /// The names of a folder's objects and folders.
     pub(super) async fn list(&self, folder: &str) -> Result<Vec<String>, Failure> {
         match &self.place {
-            Place::Directory(root) => self.in_directory("list", root, files::list, folder).await,
+            Place::Directory(root) => {
+                self.in_directory(Access::Read, root, files::list, folder)
+                    .await
+            }
             Place::Bucket(bucket) => {
                 let listed = bucket
                     .list(folder, false)
@@ -187,7 +222,10 @@ impl Store {
     /// The sizes of all objects below a folder, by their full names.
     pub(super) async fn sizes(&self, folder: &str) -> Result<BTreeMap<String, u64>, Failure> {
         match &self.place {
-            Place::Directory(root) => self.in_directory("list", root, files::sizes, folder).await,
+            Place::Directory(root) => {
+                self.in_directory(Access::Read, root, files::sizes, folder)
+                    .await
+            }
             Place::Bucket(bucket) => {
                 let listed = bucket
                     .list(folder, true)
@@ -206,7 +244,7 @@ impl Store {
         let bucket = match &self.place {
             Place::Directory(root) => {
                 return self
-                    .in_directory("delete from", root, files::delete, names)
+                    .in_directory(Access::Write, root, files::delete, names)
                     .await;
             }
             Place::Bucket(bucket) => bucket,
@@ -215,8 +253,10 @@ impl Store {
             return Ok(());
         }
         let deletions = stream::iter(names).map(|name| async {
-            let path = Path::from(name.as_str());
-            match self.send(0, || self.objects.delete(&path)).await {
+            let delete = self.send(Access::Write, name, 0, |objects, path| async move {
+                objects.delete(&path).await
+            });
+            match delete.await {
                 Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
                 Err(error) => Err(self.failure("delete from", &error)),
             }
@@ -229,17 +269,23 @@ impl Store {
 
     async fn in_directory<A, T: Send + 'static>(
         &self,
-        verb: &str,
+        access: Access,
         root: &std::path::Path,
-        work: fn(&std::path::Path, &A) -> std::io::Result<T>,
+        work: fn(&std::path::Path, &A, &Idle) -> std::io::Result<T>,
         argument: &A,
     ) -> Result<T, Failure>
     where
         A: ToOwned<Owned: Send> + ?Sized + 'static,
     {
-        let (root, argument) = (root.to_owned(), argument.to_owned());
-        let result = spawn_blocking(move || work(&root, argument.borrow())).await;
-        let result = result.map_err(std::io::Error::other).flatten();
+        let (path, argument) = (root.to_owned(), argument.to_owned());
+        let work = move |idle: &Idle| work(&path, argument.borrow(), idle);
+        let result = limit::blocking(root, access, self.timeout, work)
+            .await
+            .flatten();
+        let verb = match access {
+            Access::Read => "list",
+            Access::Write => "delete from",
+        };
         result.map_err(|it| Failure::new(Exit::Refused, format!("cannot {verb} {self}: {it}")))
     }
 
@@ -330,7 +376,7 @@ mod tests {
     #[tokio::test]
     async fn a_new_object_replaces_no_other() {
         let home = tempfile::tempdir().unwrap();
-        let store = Store::open(home.path().to_str().unwrap(), true, Duration::ZERO);
+        let store = Store::open(home.path().to_str().unwrap(), true, Duration::MAX);
         let store = store.await.unwrap();
         for (bytes, is_written) in [("first", true), ("second", false), ("first", true)] {
             assert_eq!(store.put_new("a", bytes.into()).await.unwrap(), is_written);

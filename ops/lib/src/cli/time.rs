@@ -189,7 +189,7 @@ fn utc(text: &str) -> Option<i64> {
 }
 
 /// Shows a time that is not negative.
-fn show(time: i64) -> String {
+pub(crate) fn show(time: i64) -> String {
     let at = UNIX_EPOCH + Duration::from_millis(time.unsigned_abs());
     match time {
         END.. => "after the year 9999".into(),

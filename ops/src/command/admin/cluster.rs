@@ -51,7 +51,10 @@ enum Subcommand {
         /// Keep the older records of tiered logs in s3://BUCKET/PREFIX, or in a directory that all nodes share
         #[arg(long, group = "setting", value_name = "LOCATION")]
         archive: Option<String>,
-        /// Write to the archive although another copy of this cluster has used it
+        /// After a start of all nodes, delete no older object in the archive for this time; 3 days unless set
+        #[arg(long, group = "setting", value_name = "DURATION", value_parser = parse_duration)]
+        archive_grace: Option<Duration>,
+        /// Write to the archive although another copy of this cluster has used it, and end the grace period
         #[arg(long, group = "setting")]
         take_over_archive: bool,
         /// Give up the records that are only in the present archive, and continue in a new folder at --archive
@@ -70,11 +73,13 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     match args.subcommand {
         Subcommand::Show => {
             let (name, it) = (client.cluster().name, overview(&client).await?);
-            let [delay, heal_after] = [it.replace_dead_after, it.heal_after].map(|delay| {
-                delay.map_or("off".into(), |it| {
-                    humantime::format_duration(it).to_string()
-                })
-            });
+            let grace = it.archive_grace.map(Duration::from_secs);
+            let [delay, heal_after, grace] =
+                [it.replace_dead_after, it.heal_after, grace].map(|delay| {
+                    delay.map_or("off".into(), |it| {
+                        humantime::format_duration(it).to_string()
+                    })
+                });
             let limit = it
                 .move_rate_limit
                 .map_or("off".into(), |it| show_size(it) + "/s");
@@ -85,13 +90,13 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             } else {
                 ""
             };
-            let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "level": level, "shards": it.shards, "replace_dead_after": delay, "heal_after": heal_after, "move_rate_limit": it.move_rate_limit.map(Wide), "archive": it.archive });
+            let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "level": level, "shards": it.shards, "replace_dead_after": delay, "heal_after": heal_after, "move_rate_limit": it.move_rate_limit.map(Wide), "archive": it.archive, "archive_grace": grace });
             let catalog = if it.has_catalog { "yes" } else { "no" };
             print(
                 global,
                 &document,
                 &format!(
-                    "cluster: {name}\ncatalog: {catalog}\nfeature level: {level}{upgrade}\nshards: {}\nreplace-dead-after: {delay}\nheal-after: {heal_after}\nmove-rate-limit: {limit}\narchive: {}\n",
+                    "cluster: {name}\ncatalog: {catalog}\nfeature level: {level}{upgrade}\nshards: {}\nreplace-dead-after: {delay}\nheal-after: {heal_after}\nmove-rate-limit: {limit}\narchive: {}\narchive-grace: {grace}\n",
                     it.shards,
                     it.archive.as_deref().unwrap_or("none")
                 ),
@@ -103,6 +108,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             heal_after,
             move_rate_limit,
             archive,
+            archive_grace,
             take_over_archive,
             abandon_archive,
             flags,
@@ -145,6 +151,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 replace_dead_after.map(Change::ReplaceDeadAfter),
                 heal_after.map(Change::HealAfter),
                 archive.map(|it| Change::SetArchive(it, id)),
+                archive_grace.map(|it| Change::ArchiveGrace(it.as_secs_f64().ceil() as u64)),
             ];
             for change in changes.into_iter().flatten() {
                 flags.run(&client, change, Ask::OnTerminal, global).await?;

@@ -11,6 +11,7 @@ use ringwood_net::client::admin::{Change, LogOptions, LogView, Plan};
 use ringwood_net::client::{Client, FetchError};
 use ringwood_ops::cli::time;
 use ringwood_ops::cli::units::show_size;
+use ringwood_ops::remote::survey::Capacity;
 use ringwood_ops::remote::topic::PARALLEL_COUNT;
 
 /// A change must also work on logs that cannot be read.
@@ -83,13 +84,22 @@ impl Amount {
         self.archived += other.archived;
     }
 
-    pub(crate) fn bytes_text(self) -> String {
+    pub(crate) async fn bytes_text(self, client: &Client) -> String {
         let local = format!("about {} on one replica", show_size(self.local));
-        match self.archived {
-            0 => local,
-            size => format!("{local} and {} in the archive", show_size(size)),
+        if self.archived == 0 {
+            return local;
         }
+        let wait = grace(client).await.map(|(end, _)| {
+            format!(", of which those from before the cluster's start wait until {end}")
+        });
+        let (size, wait) = (show_size(self.archived), wait.unwrap_or_default());
+        format!("{local} and {size} in the archive{wait}")
     }
+}
+
+async fn grace(client: &Client) -> Option<(String, u64)> {
+    let overview = tokio::time::timeout(LOOKUP_TIMEOUT, client.overview()).await;
+    Capacity::archive_waiting(&overview.ok()?.ok()?)
 }
 
 /// The limits that a change sets: seconds and bytes. The options show them only as they are sent.
@@ -150,6 +160,15 @@ pub(super) async fn add(client: &Client, change: &Change, plan: &mut Plan) {
             (names, Some(limits(options)))
         }
         Change::AbandonArchive(..) => return add_abandoned(client, plan).await,
+        Change::TakeOverArchive | Change::ArchiveGrace(_) => {
+            let when = match change {
+                Change::TakeOverArchive => "now",
+                _ => "after the new time",
+            };
+            let size = grace(client).await.map(|it| show_size(it.1));
+            let step = |it| format!("end the grace period {when}, and delete the {it} that wait");
+            return plan.steps.extend(size.map(step));
+        }
         Change::SetShards(_) => {
             return plan.warnings.push(
                 "a node with too few --cpus for them leaves the new shards unpinned, and one with too little \
@@ -214,7 +233,7 @@ pub(super) async fn add(client: &Client, change: &Change, plan: &mut Plan) {
         }
     };
     let _ = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
-    let (count, size) = (lost.records, lost.bytes_text());
+    let (count, size) = (lost.records, lost.bytes_text(client).await);
     if unknown_count < names.len() {
         plan.steps.push(match limits {
             None => format!("delete up to {count} records: {size}"),

@@ -118,7 +118,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     }
     text += &format!(
         "  bytes to delete: {}\n  warning: this cannot be undone\n",
-        total.bytes_text()
+        total.bytes_text(&client).await
     );
     let document = |state| -> Value {
         json!({ "schema": "ringwood.topic-trim/v1", "state": state, "topic": args.topic, "partitions": partitions })

@@ -1,6 +1,7 @@
 //! The nodes of a model test, each with a Kafka listener and a server log.
 
 use std::fs::File;
+use std::path::PathBuf;
 use std::process::Command;
 
 use ringwood_core::bugs::Bug;
@@ -89,11 +90,18 @@ impl Cluster {
         &self.brokers[name[1..].parse::<usize>().unwrap() - 1]
     }
 
+    /// A node's working directory, through which it finds the archive.
+    pub(super) fn view(&self, name: &str) -> PathBuf {
+        let view = self.nodes.fleet.dir(&format!("view-{name}"));
+        std::fs::create_dir_all(&view).unwrap();
+        view
+    }
+
     pub(super) fn serve(&mut self, name: &str) {
         let broker = self.broker(name);
         let spin = if name == "n1" { "adaptive" } else { "never" };
         let mut args = format!(
-            "serve {name} --spin {spin} --cpus none --rack {name} --kafka {broker} --kafka-initial-rebalance-delay 0s"
+            "serve ../{name} --spin {spin} --cpus none --rack {name} --kafka {broker} --kafka-initial-rebalance-delay 0s"
         );
         let fleet = self.fleet();
         // One node has the smallest caches that two shards can have, so that it evicts. Releases lack the flags.
@@ -102,7 +110,8 @@ impl Cluster {
         }
         let log = (File::options().create(true).append(true)).open(fleet.dir("server.log"));
         skip_journal_fill(&fleet.dir(name));
-        let served = start(self.command(&args).stderr(log.unwrap()));
+        let view = self.view(name);
+        let served = start(self.command(&args).current_dir(view).stderr(log.unwrap()));
         self.fleet().running.insert(name.into(), served);
     }
 

@@ -53,6 +53,8 @@ pub(super) enum Count {
     FullDisks,
     HungDisks,
     ArchiveOutages,
+    StaleStores,
+    Clones,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -84,6 +86,7 @@ impl Counts {
             (Count::Pauses, mix.pauses),
             (Count::FullDisks, mix.full_disks),
             (Count::ArchiveOutages, mix.tiering),
+            (Count::StaleStores, mix.tiering),
         ])
     }
 

@@ -39,6 +39,7 @@ enum Fault {
     Filled(Vec<PathBuf>),
     Hung(Frozen),
     Archive(Outage),
+    StaleStore(TempDir),
 }
 
 pub(super) struct Operator<'a> {
@@ -228,6 +229,9 @@ impl<'a> Operator<'a> {
             3..5 if mix.pauses => Count::Pauses,
             6 if has_disks && self.old_nodes.is_empty() => Count::HungDisks,
             5..7 if has_disks => Count::FullDisks,
+            _ if self.archive.is_some() && self.old_nodes.is_empty() && self.rng.bool() => {
+                Count::StaleStores
+            }
             _ if self.archive.is_some() => Count::ArchiveOutages,
             _ => return,
         };
@@ -268,6 +272,7 @@ impl<'a> Operator<'a> {
                 self.world.note("take the archive away");
                 Fault::Archive(Outage::of(&self.archive.as_ref().unwrap().0))
             }
+            Count::StaleStores => Fault::StaleStore(self.show_stale_store(&name)),
             other => unreachable!("{other:?} is no fault"),
         });
     }
@@ -279,6 +284,7 @@ impl<'a> Operator<'a> {
         self.world.note("end the fault");
         match fault {
             Fault::Archive(outage) => drop(outage),
+            Fault::StaleStore(_copy) => self.show_store(),
             Fault::Hung(disk) => drop(disk),
             Fault::Killed(name) => self.serve(&name),
             Fault::Paused(name) => self.cluster.fleet().signal(&name, Signal::CONT),
@@ -496,6 +502,7 @@ impl<'a> Operator<'a> {
     pub(super) fn settle(&mut self) {
         let world = self.world;
         world.note("the clients have finished");
+        self.run_clone();
         self.cluster.fleet().await_health();
         self.access
             .check(self.cluster.fleet(), Instant::now()..Instant::now());

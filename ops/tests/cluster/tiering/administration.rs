@@ -135,6 +135,38 @@ fn no_copy_of_a_cluster_deletes_while_the_owner_of_the_archive_is_in_doubt() {
 }
 
 #[test]
+fn after_a_start_only_new_objects_are_deleted_until_the_grace_period_ends() {
+    let mut fleet = Fleet::start(1, "--logs a --shards 1");
+    let archive = fleet.dir("archive");
+    fleet.set_archive(archive.url());
+    fleet.run(&format!("log alter a {TIERED}"));
+    archive_line(&fleet, "1");
+    // The node stays the owner at another address.
+    let address = unused_address();
+    let listen = format!("--listen {address}");
+    fleet.kill("n1");
+    fleet.addresses.insert("n1".into(), address.clone());
+    fleet.serve("n1", &listen);
+    fleet.run(&format!("member set-address n1 {address} --yes"));
+    archive_line(&fleet, "2");
+    let old = objects(&archive, ".");
+    fleet.kill("n1");
+    fleet.serve("n1", &listen);
+    archive_line(&fleet, "3");
+    assert!(fleet.run("log delete a --dry-run").contains("wait until"));
+    fleet.run("log trim a --before 3");
+    await_waiting_deletions(&fleet);
+    eventually("the new object goes", || objects(&archive, ".") == old);
+    let sizes = old
+        .iter()
+        .map(|it| archive.join(it).metadata().unwrap().len());
+    let size = sizes.sum::<u64>().to_string();
+    assert_eq!(fleet.json("status")["archive_waiting_bytes"], size);
+    fleet.run("cluster set --archive-grace 1s");
+    eventually("the others go", || objects(&archive, ".").is_empty());
+}
+
+#[test]
 fn a_node_that_finds_a_copy_of_the_archive_or_none_hands_over_its_tiered_logs() {
     let mut fleet = Fleet::init(3, "--logs a --shards 1");
     let [shared, private, empty] = ["shared", "private", "empty"].map(|it| fleet.dir(it));
@@ -167,7 +199,7 @@ fn a_node_that_finds_a_copy_of_the_archive_or_none_hands_over_its_tiered_logs() 
         "finds another store",
     );
     archive_line(&fleet, "2");
-    assert_eq!([&private, &shared].map(|it| objects(it, ".").len()), [1, 2]);
+    assert_eq!(objects(&shared, ".").len(), 2);
     point(&link, &shared);
     fleet.await_health();
 

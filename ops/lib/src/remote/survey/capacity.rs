@@ -27,6 +27,8 @@ pub struct Capacity {
     /// The logs that the loss of one rack would stop.
     logs_at_rack_risk: Vec<ExposedLog>,
     certificates: Vec<Certificate>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    archive_waiting_bytes: Option<Wide>,
 }
 
 #[derive(Debug, Serialize)]
@@ -67,8 +69,22 @@ impl Capacity {
             capacity.add_disks(overview);
             capacity.add_logs(overview);
             capacity.add_racks(overview);
+            if let Some((end, bytes @ 1..)) = Self::archive_waiting(overview) {
+                capacity.archive_waiting_bytes = Some(Wide(bytes));
+                capacity.warnings.push(format!(
+                    "the deletion of {} in the archive waits until {end} at the latest, in case this cluster is a copy; if it is not, 'ringwood cluster set --take-over-archive' ends the wait",
+                    show_size(bytes)
+                ));
+            }
         }
         capacity
+    }
+
+    /// The end of the archive's grace period, and the bytes that wait for it.
+    pub fn archive_waiting(overview: &Overview) -> Option<(String, u64)> {
+        let (end, bytes) = overview.archive_waiting?;
+        let millis = i64::try_from(end.saturating_mul(1000)).unwrap_or(i64::MAX);
+        Some((crate::cli::time::show(millis), bytes))
     }
 
     pub fn certificates_line(&self) -> Option<String> {

@@ -278,6 +278,8 @@ impl Scrape {
         out.counter("archive_failures", "Uses of the archive that have failed.", it.failures)?;
         out.gauge("archive_unavailable", "Whether the node cannot use the archive.", u64::from(it.is_failing))?;
         let archive = self.node.shards[0].state.topology.archive.as_ref();
+        let waiting = archive.and_then(|it| it.grace.waiting()).map_or(0, |it| it.1);
+        out.gauge("cluster_archive_waiting_bytes", "Objects whose deletion waits for the end of the grace period.", waiting)?;
         let cut_off = archive.iter().flat_map(|it| it.nodes.values()).filter(|it| it.is_cut_off);
         out.gauge("cluster_archive_cut_off_nodes", "Nodes that hand over their tiered logs, because only others can use the archive.", cut_off.count())?;
         out.gauge("archive_damaged_logs", "Logs led here with a missing or corrupt object.", it.damaged_logs)?;

@@ -1,18 +1,25 @@
-//! The operator sets, moves and abandons the archive.
+//! The operator sets, moves and abandons the archive, and starts copies of it and of the cluster.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringwood_core::archive::Name;
-use ringwood_testing::{command, eventually, feed};
+use ringwood_testing::{command, current, eventually, feed, tempdir};
+use tempfile::TempDir;
 
+use super::super::cluster::binary;
 use super::super::coverage::Count;
 use super::super::native::Session;
 use super::super::{TOPICS, WHOLE, WHOLE_LOG, lock};
 use super::Operator;
 use crate::backup::stores::Location;
-use crate::tiering::point;
+use crate::tiering::{await_waiting_deletions, copy, point, roll_back};
+
+fn set_command(link: &Path) -> String {
+    let name = link.file_name().unwrap().display();
+    format!("cluster set --archive /proc/self/cwd/stores/{name}")
+}
 
 impl Operator<'_> {
     /// A restored cluster uses the same location as the lost one.
@@ -21,7 +28,51 @@ impl Operator<'_> {
             Some((link, _)) => link,
             None => self.use_volume("archive", 0),
         };
-        self.run(&format!("cluster set --archive {}", link.display()));
+        self.show_store();
+        self.run(&set_command(&link));
+    }
+
+    pub(super) fn show_store(&self) {
+        for name in ["n1", "n2", "n3", "n4"] {
+            point(&self.cluster.view(name).join("stores"), self.home.path());
+        }
+    }
+
+    /// The node leads the log that keeps all records, and finds a copy of the store, which is lost later.
+    pub(super) fn show_stale_store(&mut self, name: &str) -> TempDir {
+        self.world.note(format_args!("give {name} a stale store"));
+        let (stale, (link, number)) = (tempdir(), self.archive.as_ref().unwrap());
+        let to = stale.path().join(link.file_name().unwrap());
+        feed(command("cp", "-al").arg(self.volume(*number)).arg(to), b"");
+        point(&self.cluster.view(name).join("stores"), stale.path());
+        let transfer = format!("leader transfer {WHOLE_LOG} {name} --yes --timeout 1s");
+        self.cluster.fleet().succeeds(&transfer);
+        std::thread::sleep(Duration::from_secs(2));
+        stale
+    }
+
+    /// A perfect clone deletes the log that keeps all records. The original then continues.
+    pub(super) fn run_clone(&mut self) {
+        if self.archive.is_none() || binary() != current() {
+            return;
+        }
+        self.world.note("run a clone of the cluster");
+        let names = Vec::from_iter(self.cluster.fleet().running.keys().cloned());
+        let restart = |it: &mut Self, work: fn(&Path, &Path)| {
+            it.cluster.fleet().running.clear();
+            for name in &names {
+                work(&it.cluster.fleet().dir(name), &it.home.path().join(name));
+            }
+            names.iter().for_each(|name| it.serve(name));
+        };
+        restart(self, |dir, snapshot| copy(&dir.join("."), snapshot));
+        self.cluster.fleet().await_health();
+        let delete = format!("topic delete {} --yes --timeout 60s", WHOLE.0);
+        self.cluster.fleet().run(&delete);
+        await_waiting_deletions(self.cluster.fleet());
+        restart(self, roll_back);
+        self.run("cluster set --take-over-archive --yes");
+        self.world.count(Count::Clones);
     }
 
     /// Call it once the cluster has level 3.
@@ -92,7 +143,7 @@ impl Operator<'_> {
         if self.rng.u8(..3) == 0 {
             world.note(format_args!("abandon the archive for {name}"));
             let link = self.use_volume(&name, number + 1);
-            let abandon = format!("cluster set --archive {} --abandon-archive", link.display());
+            let abandon = set_command(&link) + " --abandon-archive";
             let plan = world.persist("the plan", |_| {
                 let plan = self.cluster.fleet().run(&format!("{abandon} --dry-run"));
                 (!plan.contains("unknown"))

@@ -1,0 +1,117 @@
+//! Delays deletions in the archive after a start of all nodes, because every copy of a cluster begins so.
+//!
+//! A *run* lasts from one such start to the next, and begins with a grace period. A period is named by the
+//! time at which it began, in seconds since 1970. Those times ascend, whatever the clocks do.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::GroupId;
+
+const DEFAULT_SECONDS: u64 = 3 * 86_400;
+/// With deletions from more periods, the latest of a log wait for the present period.
+const PERIOD_COUNT_MAX: usize = 256;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grace {
+    /// The length of a period, if it is not the default.
+    pub(crate) seconds: Option<u64>,
+    /// Random. It is the upper half of the id of each object that this run uploads.
+    pub run: u32,
+    /// The period of this run, and the last that has ended.
+    pub began: u64,
+    pub ended: u64,
+    /// The bytes that wait, and the [`Held::end`] that was reached in each period.
+    pub logs: BTreeMap<GroupId, (u64, BTreeMap<u64, u64>)>,
+}
+
+/// The objects that a log does not need, and may not delete yet.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Held {
+    pub bytes: u64,
+    /// The log's start is at least this. It is `u64::MAX` for a deleted log.
+    pub end: u64,
+}
+
+/// A log may delete the objects of this run, and those that end by this offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Permit {
+    pub run: u32,
+    pub end: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GraceChange {
+    /// Begins a run, unless another node has done so since the period `after`.
+    Begin {
+        after: u64,
+        time: u64,
+    },
+    /// Ends this period and all earlier ones.
+    End(u64),
+    Hold(Vec<(GroupId, Held)>),
+}
+
+impl Grace {
+    #[must_use]
+    pub fn seconds(&self) -> u64 {
+        self.seconds.unwrap_or(DEFAULT_SECONDS)
+    }
+
+    /// About when the present period ends, and the bytes that wait. `None` once it has ended.
+    #[must_use]
+    pub fn waiting(&self) -> Option<(u64, u64)> {
+        let bytes = self.logs.values().map(|it| it.0);
+        (self.ended < self.began).then(|| (self.began.saturating_add(self.seconds()), bytes.sum()))
+    }
+
+    #[must_use]
+    pub fn permit(&self, group: GroupId) -> Permit {
+        let end = match self.ended < self.began {
+            true => self.end_in(group, self.ended),
+            false => u64::MAX,
+        };
+        Permit { run: self.run, end }
+    }
+
+    fn end_in(&self, group: GroupId, period: u64) -> u64 {
+        let ends = self.logs.get(&group).map(|it| it.1.range(..=period));
+        ends.and_then(Iterator::last).map_or(0, |it| *it.1)
+    }
+
+    /// The latest period that should end now. The present one goes by the run's `age` on monotonic clocks,
+    /// because the wall clocks of a copy may all jump after its start.
+    #[must_use]
+    pub fn due(&self, age: u64, time: u64) -> Option<u64> {
+        let periods = self.logs.values().flat_map(|it| it.1.keys().copied());
+        let old =
+            periods.filter(|it| *it < self.began && time.saturating_sub(*it) >= self.seconds());
+        let present = (age >= self.seconds()).then_some(self.began);
+        present.or_else(|| old.max()).filter(|it| *it > self.ended)
+    }
+
+    #[must_use]
+    pub fn needs_report(&self, group: GroupId, held: Held) -> bool {
+        held.bytes != self.logs.get(&group).map_or(0, |it| it.0)
+            || held.bytes > 0 && held.end > self.end_in(group, self.began)
+    }
+
+    pub(crate) fn hold(&mut self, group: GroupId, held: Held) {
+        let is_further = held.end > self.end_in(group, self.began);
+        let (_, mut ends) = self.logs.remove(&group).unwrap_or_default();
+        while ends.range(..=self.ended).count() > 1 {
+            ends.pop_first();
+        }
+        if is_further {
+            if ends.len() == PERIOD_COUNT_MAX {
+                ends.pop_last();
+            }
+            ends.insert(self.began, held.end);
+        }
+        if held.bytes > 0 {
+            self.logs.insert(group, (held.bytes, ends));
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Asks other nodes whether they find an object, and answers that question.
+
+use std::io::{self, ErrorKind};
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use ringwood_core::archive::{Link, Tier};
+use ringwood_core::catalog::call::Local;
+use ringwood_core::id::NodeId;
+use ringwood_core::topology::Claim;
+use serde::de::DeserializeOwned;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::{Folder, Search, Service};
+use crate::threading::lock;
+
+/// After this time without an answer, a confirmation asks further nodes, and a comparison ends.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// The nodes with which a store is compared.
+const WITNESS_COUNT_MAX: usize = 6;
+
+impl Service {
+    pub(super) async fn answer_searches(
+        self: &Rc<Self>,
+        mut searches: mpsc::UnboundedReceiver<Search>,
+    ) {
+        while let Some((location, path, size, reply)) = searches.recv().await {
+            let it = Rc::clone(self);
+            tokio::task::spawn_local(
+                async move { reply.send(it.search(&location, &path, size).await) },
+            );
+        }
+    }
+
+    /// A store that is not mounted, or is known to be an old copy, gives no answer.
+    async fn search(&self, location: &str, path: &str, size: u64) -> Option<bool> {
+        let folder = self
+            .folder()
+            .await
+            .ok()
+            .filter(|it| it.location == location)?;
+        if folder.has_whole(path, size).await.ok()? {
+            return Some(true);
+        }
+        let (newest, _) = folder.claims().await.ok()?;
+        (!self.topology().archive.as_ref()?.has_outgrown(newest)).then_some(false)
+    }
+
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        request: Local,
+    ) -> io::Result<Option<T>> {
+        let (reply, answer) = oneshot::channel();
+        let _ = self.setup.peers.send((node, request, reply));
+        Ok(serde_json::from_value(
+            answer.await.map_err(io::Error::other)??,
+        )?)
+    }
+
+    /// Whether the node's search for an object has the same result as this node's.
+    async fn agrees(
+        &self,
+        node: NodeId,
+        folder: &Folder,
+        path: &str,
+        size: u64,
+        own: bool,
+    ) -> Option<bool> {
+        let request = Local::FindObject(folder.location.clone(), path.into(), size);
+        match self.ask::<bool>(node, request).await {
+            Err(error) if error.kind() == ErrorKind::InvalidInput => {}
+            answer => return Some(answer.ok()?? == own),
+        }
+        // Release 0.1.4 can only tell its newest claim, and earlier ones nothing.
+        let (newest, _) = folder.claims().await.ok()?;
+        let request = Local::FindMarker(folder.location.clone(), folder.id, 0);
+        match self.ask::<(Claim, bool)>(node, request).await {
+            Err(error) => (error.kind() == ErrorKind::InvalidInput).then_some(true),
+            Ok(answer) => Some(answer?.0 >= newest),
+        }
+    }
+
+    /// See [`Host::confirm`](ringwood_core::archive::Host::confirm). It asks no more nodes than it needs.
+    pub(super) async fn confirm(
+        &self,
+        folder: &Folder,
+        tier: &Tier,
+        link: &Link,
+    ) -> Result<bool, String> {
+        let (path, size) = (&folder.object(tier.group, &link.name()), link.stored_size());
+        if !folder.has_whole(path, size).await? {
+            // A directory that is not mounted is an outage, and not damage.
+            return folder.claims().await.map(|_| false);
+        }
+        let is_new = link.end > tier.pending.start;
+        if is_new && tier.is_majority(&[self.setup.me]) {
+            // No other replica would notice a wrong store.
+            self.compare(folder, path, size, true).await?;
+        }
+        let mut unasked = tier.voters.concat();
+        unasked.retain(|it| *it != self.setup.me);
+        // The check after an upload and the check before a trim go to different nodes.
+        let order = u64::MAX * u64::from(is_new);
+        unasked.sort_by_key(|it| (!self.unhelpful.borrow().contains(it), it.0 ^ order));
+        unasked.dedup();
+        let (mut found, mut expected) = (vec![self.setup.me], vec![self.setup.me]);
+        let mut answers = FuturesUnordered::new();
+        while !tier.is_majority(&found) {
+            while let Some(node) = unasked.pop_if(|_| !tier.is_majority(&expected)) {
+                expected.push(node);
+                self.unhelpful.borrow_mut().insert(node);
+                answers
+                    .push(async move { (node, self.agrees(node, folder, path, size, true).await) });
+            }
+            match timeout(SILENCE_MAX, answers.next()).await {
+                Ok(Some((node, Some(true)))) => {
+                    self.unhelpful.borrow_mut().remove(&node);
+                    found.push(node);
+                }
+                Ok(Some(_)) | Err(_) => expected.clone_from(&found),
+                Ok(None) => {
+                    self.compare(folder, path, size, true).await?;
+                    return Err(format!(
+                        "no majority of the replicas of log {} finds {}/{path}, so its records stay on the disks",
+                        tier.log.name, folder.location
+                    ));
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    pub(super) async fn find_and_compare(&self, path: &str, size: u64) -> Result<(), String> {
+        let folder = self.folder().await?;
+        let own = folder.has_whole(path, size).await?;
+        self.compare(&folder, path, size, own).await
+    }
+
+    /// Fails if most nodes that answer disagree with this node about an object. That becomes its
+    /// [`difference`](super::Standing::difference).
+    pub(super) async fn compare(
+        &self,
+        folder: &Folder,
+        path: &str,
+        size: u64,
+        own: bool,
+    ) -> Result<(), String> {
+        let me = self.setup.me;
+        let mut nodes =
+            Vec::from_iter(self.topology().nodes.keys().copied().filter(|it| *it != me));
+        // Different nodes ask different others.
+        nodes.sort_by_key(|it| it.0.wrapping_sub(me.0));
+        nodes.truncate(WITNESS_COUNT_MAX);
+        let ask = |node| self.agrees(node, folder, path, size, own);
+        let (mut answers, mut lead) = (FuturesUnordered::from_iter(nodes.into_iter().map(ask)), 0);
+        while lead < answers.len().cast_signed()
+            && let Ok(Some(answer)) = timeout(SILENCE_MAX, answers.next()).await
+        {
+            lead += answer.map_or(0, |agrees| if agrees { 1 } else { -1 });
+        }
+        let difference = &mut lock(&self.setup.standing).difference;
+        if lead >= 0 {
+            difference.take_if(|it| it.0 == path);
+            return Ok(());
+        }
+        *difference = Some((path.into(), size));
+        Err(format!(
+            "the other nodes find another store at {}; check the mounts, links and addresses that lead there",
+            folder.location
+        ))
+    }
+}
