@@ -46,6 +46,8 @@ pub struct Setup {
     pub has_short_turns: bool,
     /// Whether the shard hands logs to other nodes for balance.
     pub balances_leaders: bool,
+    /// Whether a new cluster needs all its founders. Any of them may know an earlier directory of this node.
+    pub awaits_founders: bool,
     /// The election timeout stays within these bounds, whatever is measured.
     pub election_timeouts: (Nanos, Nanos),
     /// The read lease that the shard grants and uses; 0 for none. If the previous process granted longer
@@ -61,6 +63,7 @@ impl Default for Setup {
             wire_version: v2::VERSION_6,
             has_short_turns: true,
             balances_leaders: true,
+            awaits_founders: false,
             election_timeouts: Shard::ELECTION_TIMEOUTS,
             read_lease: Nanos(0),
             // The rest of a shared file stays in use. Flushes below 10 KiB have too much padding to qualify.

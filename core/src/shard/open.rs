@@ -197,6 +197,9 @@ impl Shard {
             gathers_until: None,
             upkeep: Default::default(),
         };
+        if setup.awaits_founders && cluster_identity == 0 {
+            shard.peers.awaited_founders = shard.cx.config.voters.iter().map(|it| it.id).collect();
+        }
         shard.peers().update_links();
         for group in held {
             let found = groups.remove(&group).filter(|it| {

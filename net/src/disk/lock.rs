@@ -13,8 +13,19 @@ use super::{DiskError, Owner, PRIVATE};
 /// How long to wait for a killed process's writes. Disks can stall for seconds.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A directory's lock.
+#[derive(Debug)]
+pub(super) struct Lock(OwnedFd);
+
+impl Drop for Lock {
+    /// Closing is not enough, because a child process has a copy of the descriptor until its `exec`.
+    fn drop(&mut self) {
+        let _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
 /// Locks the directory and writes this process's id to the lock file.
-pub(super) fn lock(fd: &OwnedFd, path: &Path, owner: Owner) -> Result<OwnedFd, DiskError> {
+pub(super) fn lock(fd: &OwnedFd, path: &Path, owner: Owner) -> Result<Lock, DiskError> {
     let lock_path = path.join("lock");
     let failed = |doing| DiskError::io(doing, &lock_path);
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC | OFlags::NOFOLLOW;
@@ -34,10 +45,11 @@ pub(super) fn lock(fd: &OwnedFd, path: &Path, owner: Owner) -> Result<OwnedFd, D
         }
         Err(errno) => return Err(failed("locking")(errno)),
     }
+    let lock = Lock(lock);
     // The id is only for error messages; `flock` provides the exclusion.
-    rustix::fs::ftruncate(&lock, 0).map_err(failed("writing"))?;
+    rustix::fs::ftruncate(&lock.0, 0).map_err(failed("writing"))?;
     let number = format!("{}\n", std::process::id());
-    match rustix::io::pwrite(&lock, number.as_bytes(), 0) {
+    match rustix::io::pwrite(&lock.0, number.as_bytes(), 0) {
         // A node must start on a full disk.
         Ok(_) | Err(Errno::NOSPC | Errno::DQUOT) => Ok(lock),
         Err(errno) => Err(failed("writing")(errno)),

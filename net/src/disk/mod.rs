@@ -100,7 +100,7 @@ pub struct Space {
 pub struct Directory {
     path: PathBuf,
     fd: OwnedFd,
-    lock: Arc<OwnedFd>,
+    lock: Arc<lock::Lock>,
     access: Access,
     owner: Owner,
 }

@@ -22,7 +22,7 @@ pub(super) mod unpin;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam::channel::Receiver;
@@ -35,7 +35,8 @@ use rustix::process::Resource;
 use self::check::Checked;
 use self::entrances::Entrances;
 use self::memory::MemoryLock;
-use crate::config::{Founding, Identity, VoterAddress, catalog_file};
+pub use self::observe::NodeMetrics;
+use crate::config::{Founding, Identity, Layout, VoterAddress, catalog_file};
 use crate::control::leadership::LeadershipWatch;
 use crate::control::{ControlThread, Setup};
 use crate::disk::{Access, Directory};
@@ -52,6 +53,7 @@ use crate::security::{Security, Tls, TlsMode};
 pub use crate::shards::cores::{core_count, cores_for};
 use crate::shards::threads::Threads;
 use crate::shards::{cores, launch, timing};
+use crate::threading::lock;
 use crate::transport::conn::Budget;
 pub use crate::{config, failure};
 
@@ -67,6 +69,7 @@ pub struct NodeBuilder {
     voters: Option<Vec<VoterAddress>>,
     dialled: Vec<VoterAddress>,
     expected_name: Option<String>,
+    layout: Option<Layout>,
     access: Access,
     locks_memory: bool,
     ring: RingOptions,
@@ -84,10 +87,10 @@ pub struct NodeBuilder {
     tls_mode: TlsMode,
 }
 
-/// A running node. Dropping it stops it and waits.
+/// A running node. Dropping it stops it and waits. Tasks can share it in an `Arc`.
 ///
 /// ```no_run
-/// # fn run(dir: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn run(dir: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
 /// use ringwood_net::{Layout, Node, VoterAddress};
 ///
 /// let voters = (1..=3).map(|n| VoterAddress {
@@ -100,8 +103,8 @@ pub struct NodeBuilder {
 ///     voters: voters.collect(),
 ///     logs: vec!["orders".into()],
 /// };
-/// ringwood_net::init(dir, &layout)?; // first run only
-/// Node::builder(dir).start()?.wait()?;
+/// let node = Node::builder(dir).create_if_missing(layout).start()?;
+/// node.stopped().await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -121,7 +124,7 @@ pub struct Node {
     board: Arc<Board>,
     control: ControlThread,
     /// Dropped before `threads`, so that the others see a leave and not a failure.
-    gossip: Service,
+    gossip: Mutex<Option<Service>>,
     threads: Threads,
     security: Security,
     _entrances: Entrances,
@@ -138,6 +141,7 @@ impl Node {
             voters: None,
             dialled: Vec::new(),
             expected_name: None,
+            layout: None,
             access: Access::Direct,
             locks_memory: false,
             ring: RingOptions::default(),
@@ -259,16 +263,45 @@ impl Node {
         self.threads.stop()
     }
 
-    /// Blocks until the node fails.
+    /// Starts to [stop](Self::stop) the node, from any task or thread. It does not wait for the shards.
+    pub fn begin_stop(&self) {
+        drop(lock(&self.gossip).take());
+        self.threads.begin_stop();
+    }
+
+    /// Waits until the node has failed, or has stopped after [`begin_stop`](Self::begin_stop). Drop the
+    /// node before you start it again. Cancel safe. It needs tokio's timers.
     ///
     /// # Errors
-    /// Always returns that failure.
+    /// The failure. Only the first caller gets its cause, and others get [`NodeFailure::Vanished`]. For that
+    /// error, also see [`exclusion`](Self::exclusion).
+    pub async fn stopped(&self) -> Result<(), NodeFailure> {
+        self.threads.ended().await
+    }
+
+    /// Like [`stopped`](Self::stopped), but blocks the thread.
+    ///
+    /// # Errors
+    /// The node's failure.
     pub fn wait(&self) -> Result<(), NodeFailure> {
-        Err(self.threads.wait())
+        self.threads.wait()
     }
 }
 
 impl NodeBuilder {
+    /// Makes [`start`](Self::start) [initialise](crate::init) the directory if that is missing or empty. Use
+    /// it at every start, on every node. An existing directory must belong to `layout.node`.
+    ///
+    /// A new cluster serves only once **all** its voters have met. So nodes that have lost their disks cannot
+    /// found it again while any voter keeps its own: they wait for that voter, and then stop with an
+    /// [exclusion](Node::exclusion). The loss of all the voters' disks looks like a first start.
+    #[must_use]
+    pub fn create_if_missing(mut self, layout: Layout) -> Self {
+        self.expected_name = Some(layout.node.clone());
+        self.layout = Some(layout);
+        self
+    }
+
     /// Overrides the listen address from the voter list. Port 0 picks a free port.
     #[must_use]
     pub fn listen(mut self, address: SocketAddr) -> Self {
@@ -431,12 +464,18 @@ impl NodeBuilder {
         self
     }
 
-    /// Recovers the journal, starts listening and connects to the peers.
+    /// Recovers the journal, starts listening and connects to the peers. It blocks meanwhile, and raises the
+    /// process's soft limit of open files to the hard limit.
     ///
     /// # Errors
     /// If startup fails. The logs are then unchanged.
     pub fn start(self) -> Result<Node, StartError> {
         raise_descriptor_limit();
+        if let Some(layout) = &self.layout
+            && (!self.dir.exists() || config::is_unused(&self.dir).unwrap_or(false))
+        {
+            config::init(&self.dir, layout)?;
+        }
         let founding = Founding::read(&self.dir)?;
         // Lock first, so that a second process changes nothing.
         let directory = Directory::open(&self.dir, self.access)?;
@@ -522,6 +561,7 @@ impl NodeBuilder {
             },
             timing: self.timing,
             balances_leaders: self.balances_leaders,
+            awaits_founders: self.layout.is_some(),
             root: directory,
             calibration: calibration.clone(),
             ring: self.ring,
@@ -573,7 +613,7 @@ impl NodeBuilder {
             threads,
             security,
             _entrances: entrances,
-            gossip,
+            gossip: Mutex::new(Some(gossip)),
             board,
             address,
             dir: absolute_dir,

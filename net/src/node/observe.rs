@@ -9,6 +9,7 @@ use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::v2::{Members, Message, Received};
 use ringwood_core::id::NodeId;
+use ringwood_core::shard::observe::Observation;
 use ringwood_core::topology::Topology;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -61,7 +62,52 @@ impl NodeObservation {
     }
 }
 
+/// The result of [`Node::metrics`]. Counts of traffic begin at the node's start.
+#[derive(Clone, Debug, serde::Serialize)]
+#[non_exhaustive]
+pub struct NodeMetrics {
+    /// Records that it has accepted as a leader, including the catalog's.
+    pub appended_records: u64,
+    /// Their bytes.
+    pub appended_bytes: u64,
+    /// Appends that it has refused, for any reason.
+    pub appends_refused: u64,
+    /// Bytes that it has returned to readers.
+    pub read_bytes: u64,
+    /// Elections that it has won.
+    pub elections_won: u64,
+    /// Its replicas that know of no leader.
+    pub leaderless_logs: u64,
+    /// The logs that it leads, and of which a replica is down or behind.
+    pub under_replicated_logs: u64,
+    /// The approximate size of each log that has a replica here.
+    pub log_bytes: BTreeMap<String, u64>,
+    /// The available space of its file system, if that is known.
+    pub disk_free_bytes: Option<u64>,
+    /// Problems that need an operator.
+    pub alarms: Vec<String>,
+}
+
 impl Node {
+    /// This node's traffic and health, or `None` once it has stopped. It asks no other node. Cancel safe.
+    pub async fn metrics(&self) -> Option<NodeMetrics> {
+        let node = self.observer().observe().await?;
+        let shards = || node.shards.iter().map(|it| &it.state);
+        let sum = |of: fn(&Observation) -> u64| shards().map(of).sum();
+        Some(NodeMetrics {
+            appended_records: sum(|it| it.counters.appended_records),
+            appended_bytes: sum(|it| it.counters.appended_bytes),
+            appends_refused: sum(|it| it.counters.appends_refused),
+            read_bytes: sum(|it| it.counters.read_bytes),
+            elections_won: sum(|it| it.election_counts.iter().sum()),
+            leaderless_logs: sum(|it| it.replicas.leaderless),
+            under_replicated_logs: sum(|it| it.replicas.under_replicated),
+            log_bytes: node.log_sizes().map(|it| (it.0.into(), it.1)).collect(),
+            disk_free_bytes: node.disk.map(|(free, _)| free),
+            alarms: shards().flat_map(|it| it.alarms.clone()).collect(),
+        })
+    }
+
     /// A handle for metrics and health checks.
     #[doc(hidden)]
     #[must_use]

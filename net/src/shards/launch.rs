@@ -47,6 +47,7 @@ pub(crate) struct Plan {
     pub(crate) shape: Shape,
     pub(crate) timing: Timing,
     pub(crate) balances_leaders: bool,
+    pub(crate) awaits_founders: bool,
     pub(crate) root: Directory,
     pub(crate) calibration: Calibration,
     pub(crate) ring: RingOptions,
@@ -175,7 +176,8 @@ impl Plan {
             &self.founding,
             Arc::clone(&topology),
             self.shape,
-            self.timing.setup(self.balances_leaders),
+            self.timing
+                .setup(self.balances_leaders, self.awaits_founders),
             &mut read,
         );
         // A file that cannot be opened explains more than the recovery error that follows from it.

@@ -38,6 +38,8 @@ pub(crate) struct Running {
     handles: Arc<Mutex<Vec<JoinHandle<()>>>>,
     pub(crate) events: UnboundedSender<ShardEvent>,
     failures: Sender<NodeFailure>,
+    /// The last field, so that it disconnects after the directory is unlocked.
+    ending: tokio::sync::watch::Sender<threads::Ending>,
 }
 
 impl Running {
@@ -108,10 +110,12 @@ impl Running {
     fn fail(&self, failure: NodeFailure) {
         // Only the first failure is reported.
         let _ = self.failures.try_send(failure);
+        self.ending.send_modify(|it| it.has_failed = true);
         self.stop();
     }
 
     fn stop(&self) {
+        self.ending.send_modify(threads::Ending::begin);
         self.stopping.store(true, Ordering::Release);
         self.mesh.wake_all();
     }

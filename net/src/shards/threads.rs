@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{Receiver, RecvTimeoutError, bounded};
 use ringwood_core::topology::Topology;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::sync::watch;
+use tokio::time::timeout_at;
 
 use super::launch::Plan;
 use super::{Running, Shards};
@@ -20,6 +22,19 @@ use crate::threading::lock;
 /// How long a stop may take. A stalled disk does not delay it further.
 const STOP_TIMEOUT: Duration = STOP_TIME_MAX.saturating_add(Duration::from_secs(1));
 
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Ending {
+    /// Set when the threads are told to stop.
+    deadline: Option<Instant>,
+    pub(super) has_failed: bool,
+}
+
+impl Ending {
+    pub(super) fn begin(&mut self) {
+        self.deadline.get_or_insert(Instant::now() + STOP_TIMEOUT);
+    }
+}
+
 /// The running threads. Dropping them stops them and waits.
 #[derive(Debug)]
 pub(crate) struct Threads {
@@ -28,6 +43,7 @@ pub(crate) struct Threads {
     pub(crate) stopping: Arc<AtomicBool>,
     /// Disconnects when all threads have ended.
     failures: Receiver<NodeFailure>,
+    ending: watch::Receiver<Ending>,
     /// The io_uring features in use.
     pub(crate) uring: String,
 }
@@ -52,12 +68,14 @@ impl Threads {
             handles: Arc::default(),
             events,
             failures: fail,
+            ending: watch::Sender::default(),
         });
         let mut threads = Self {
             handles: Arc::clone(&running.handles),
             shards: Shards(Arc::downgrade(&running)),
             stopping: Arc::clone(&running.stopping),
             failures,
+            ending: running.ending.subscribe(),
             uring: String::new(),
         };
         let started = running.start_shards(topology, listener);
@@ -76,11 +94,34 @@ impl Threads {
     }
 
     /// Blocks until all threads have ended, and returns the first failure.
-    pub(crate) fn wait(&self) -> NodeFailure {
-        self.failures
-            .iter()
-            .reduce(|first, _| first)
-            .unwrap_or(NodeFailure::Vanished)
+    pub(crate) fn wait(&self) -> Result<(), NodeFailure> {
+        self.result(self.failures.iter().reduce(|first, _| first))
+    }
+
+    /// Like `wait`, but it gives up on threads that are stuck.
+    pub(crate) async fn ended(&self) -> Result<(), NodeFailure> {
+        let mut ending = self.ending.clone();
+        let _ = ending.wait_for(|it| it.deadline.is_some()).await;
+        let deadline = ending.borrow().deadline.unwrap_or_else(Instant::now);
+        let is_stuck = timeout_at(deadline.into(), ending.wait_for(|_| false))
+            .await
+            .is_err();
+        let failure = self.failures.try_recv().ok();
+        self.result(failure.or(is_stuck.then_some(NodeFailure::Stuck)))
+    }
+
+    fn result(&self, failure: Option<NodeFailure>) -> Result<(), NodeFailure> {
+        let ending = *self.ending.borrow();
+        match failure {
+            None if ending.deadline.is_some() && !ending.has_failed => Ok(()),
+            failure => Err(failure.unwrap_or(NodeFailure::Vanished)),
+        }
+    }
+
+    pub(crate) fn begin_stop(&self) {
+        if let Some(running) = self.shards.0.upgrade() {
+            running.stop();
+        }
     }
 
     pub(crate) fn stop(&mut self) -> Result<(), NodeFailure> {
@@ -88,9 +129,7 @@ impl Threads {
         if handles.is_empty() {
             return Ok(());
         }
-        if let Some(running) = self.shards.0.upgrade() {
-            running.stop();
-        }
+        self.begin_stop();
         let deadline = Instant::now() + STOP_TIMEOUT;
         let mut result = Ok(());
         loop {

@@ -64,6 +64,8 @@ pub(super) struct PeersState {
     faults: (u64, Nanos),
     /// A peer knows an earlier directory of this node, so it serves neither peers nor clients.
     is_excluded: bool,
+    /// The shard neither votes nor campaigns until it has accepted those that are its peers.
+    pub(super) awaited_founders: Vec<NodeId>,
 }
 
 impl PeersState {
@@ -88,6 +90,7 @@ impl PeersState {
             events: VecDeque::new(),
             faults: (0, Nanos(0)),
             is_excluded: false,
+            awaited_founders: Vec::new(),
         }
     }
 
@@ -160,7 +163,9 @@ impl PeersState {
     pub(super) fn awaits_reports(&mut self, now: Nanos) -> bool {
         let is_unmet =
             |peer| self.liveness.is_connected(peer) && self.identities.incarnation(peer).is_none();
-        self.reports.awaits_reports(now, is_unmet)
+        (self.awaited_founders)
+            .retain(|it| self.nodes.contains(it) && self.identities.incarnation(*it).is_none());
+        self.reports.awaits_reports(now, is_unmet) || !self.awaited_founders.is_empty()
     }
 
     pub(super) fn has_reported(&self, peer: NodeId) -> bool {
