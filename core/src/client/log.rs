@@ -164,7 +164,7 @@ impl Log {
         }
         let shard = self.shard;
         if let Some(node) = cx.session.preferred
-            && !self.requests.needs_all_nodes()
+            && !self.requests.needs_other_nodes()
         {
             match cx.session.open(node, shard) {
                 Some(connection) => return vec![connection],

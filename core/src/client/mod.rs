@@ -78,7 +78,7 @@ use crate::frame::Frame;
 use crate::frame::assembler::TagPolicy;
 use crate::frame::v2::append::Operation;
 use crate::frame::v2::{self, Settings};
-use crate::id::{ConnectionId, GroupId, Nanos, NodeId};
+use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Offset};
 use log::{Context, Log};
 use records::Waiting;
 use requests::RequestKind;
@@ -428,9 +428,7 @@ impl Client {
                 group,
                 token,
                 before,
-            } => {
-                self.on_request_submitted(now, group, token, RequestKind::Trim { before }, effects);
-            }
+            } => self.trim(now, group, token, before, 0, effects),
             Input::Transfer { group, token, to } => {
                 self.on_request_submitted(now, group, token, RequestKind::Transfer { to }, effects);
             }
@@ -501,6 +499,30 @@ impl Client {
             RequestKind::Fetch(request, isolation),
             effects,
         );
+    }
+
+    /// Like [`Input::Trim`]. A fencing token other than 0 needs feature level 5.
+    #[doc(hidden)]
+    pub fn trim(
+        &mut self,
+        now: Nanos,
+        group: GroupId,
+        token: u64,
+        before: Offset,
+        fence: u64,
+        effects: &mut Effects,
+    ) {
+        let kind = RequestKind::Trim { before, fence };
+        self.on_request_submitted(now, group, token, kind, effects);
+    }
+
+    /// Forgets a log's fetch, trim or transfer, or else a survey. It is not sent again, and gets no result.
+    #[doc(hidden)]
+    pub fn cancel(&mut self, group: Option<GroupId>, token: u64) {
+        match group {
+            Some(group) => self.log(group).requests.cancel(token),
+            None => self.surveys.retain(|it| !it.is(token)),
+        }
     }
 
     /// Makes a fetch end, and not wait, if its records have yet to come from the archive.

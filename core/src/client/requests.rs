@@ -25,6 +25,7 @@ use crate::frame::payload::Payload;
 use crate::frame::v2::LEASE_READ_MODE;
 use crate::frame::v2::append::MODE_ATTRIBUTES;
 use crate::frame::v2::fetch::{Isolation, UNAVAILABLE_RETRY_US};
+use crate::frame::v2::trim::STALE_TOKEN;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Offset};
 use crate::log::transactions::Stability;
 
@@ -131,7 +132,7 @@ pub(super) struct FetchPayload<'a> {
 pub(super) enum RequestKind {
     Fetch(FetchRequest, Isolation),
     Transfer { to: NodeId },
-    Trim { before: Offset },
+    Trim { before: Offset, fence: u64 },
 }
 
 impl RequestKind {
@@ -177,6 +178,8 @@ struct Request {
     is_unavailable: bool,
     /// It ends at such a reply, and at damage in the archive.
     fails_fast: bool,
+    /// A node without a usable replica has refused it.
+    is_redirected: bool,
 }
 
 /// Tracks a fetch of blocks that a node could not read. That node found them below the committed end after
@@ -255,12 +258,22 @@ impl Requests {
             is_within_log: false,
             is_unavailable: false,
             fails_fast: false,
+            is_redirected: false,
         });
     }
 
     pub(super) fn fail_fast(&mut self, token: u64) {
         let request = self.list.iter_mut().rfind(|it| it.token == token);
         request.into_iter().for_each(|it| it.fails_fast = true);
+    }
+
+    pub(super) fn cancel(&mut self, token: u64) {
+        self.list.retain(|it| it.token != token);
+    }
+
+    /// Whether the preferred node may be unable to serve a request.
+    pub(super) fn needs_other_nodes(&self) -> bool {
+        self.needs_all_nodes() || self.list.iter().any(|it| it.is_redirected)
     }
 
     /// Whether an unsent request can go to any replica.
@@ -379,7 +392,7 @@ impl Requests {
                     };
                     rpc.send(connection, &body, effects);
                 }
-                RequestKind::Trim { before } => {
+                RequestKind::Trim { before, fence } => {
                     let body = TrimRequest {
                         request,
                         before: if pending.is_within_log {
@@ -389,7 +402,7 @@ impl Requests {
                         },
                         group,
                     };
-                    rpc.send(connection, &body, effects);
+                    rpc.send_trim(connection, &body, fence, effects);
                 }
             }
             pending.current = Some(Attempt { connection, due });
@@ -495,6 +508,7 @@ impl Requests {
                     Advice::NotLeader
                 } else {
                     // This replica cannot serve the log yet; try another.
+                    pending.is_redirected = true;
                     pending.not_before = now.after(RETRY_PAUSE);
                     Advice::None
                 });
@@ -566,6 +580,12 @@ impl Requests {
         reply: &ArchivedTrimReply,
         effects: &mut Effects,
     ) -> Option<Advice> {
+        if reply.outcome == STALE_TOKEN {
+            // The reply does not name the log's token.
+            let cause = AppendError::NotCommitted(NotCommittedReason::Fenced);
+            self.refuse(|it| it == token, cause, effects);
+            return Some(Advice::None);
+        }
         let outcome = TrimOutcome::from_code(reply.outcome)?;
         let Some(position) = self.find(connection, token) else {
             return Some(Advice::None);
@@ -574,7 +594,7 @@ impl Requests {
         pending.current = None;
         let end_offset = Offset(reply.end_offset.to_native());
         let is_reached =
-            matches!(pending.kind, RequestKind::Trim { before } if before <= end_offset);
+            matches!(pending.kind, RequestKind::Trim { before, .. } if before <= end_offset);
         let result = match outcome {
             TrimOutcome::BeyondEnd if is_reached && !pending.is_within_log => {
                 pending.is_within_log = true;
@@ -618,12 +638,16 @@ impl Requests {
         });
     }
 
-    /// Ends the requests with these tokens as not authorised. [`AskError`] cannot grow, so the cause
-    /// accompanies the effect.
+    /// Ends the requests with these tokens as not authorised.
     pub(super) fn deny(&mut self, is_denied: impl Fn(u64) -> bool, effects: &mut Effects) {
-        for pending in self.list.extract_if(.., |pending| is_denied(pending.token)) {
+        self.refuse(is_denied, AppendError::Denied, effects);
+    }
+
+    /// [`AskError`] cannot grow, so the cause accompanies the effect.
+    fn refuse(&mut self, selects: impl Fn(u64) -> bool, cause: AppendError, effects: &mut Effects) {
+        for pending in self.list.extract_if(.., |pending| selects(pending.token)) {
             let effect = pending.kind.failed(pending.token, AskError::UnknownLog);
-            effects.push_with_error(effect, Some(AppendError::Denied));
+            effects.push_with_error(effect, Some(cause));
         }
     }
 

@@ -9,11 +9,12 @@ use bytes::{Bytes, BytesMut};
 use super::effects::{Effect, Effects};
 use super::sealed::AppendId;
 use crate::IdMap;
-use crate::frame::client::Fetch;
+use crate::frame::client::{Fetch, TrimRequest};
 use crate::frame::header::ClusterTag;
 use crate::frame::message::Body;
 use crate::frame::v2::append::{Conditions, Waited};
 use crate::frame::v2::fetch::Isolation;
+use crate::frame::v2::trim;
 use crate::frame::writer::{FrameWriter, PayloadClaim};
 use crate::id::{ConnectionId, GroupId, Nanos, RequestId};
 
@@ -158,6 +159,20 @@ impl Rpc {
     ) {
         self.write(body, PayloadClaim::default());
         isolation.write(&mut self.scratch);
+        self.send_written(connection, Vec::new(), effects);
+    }
+
+    pub(super) fn send_trim(
+        &mut self,
+        connection: ConnectionId,
+        body: &TrimRequest,
+        fence: u64,
+        effects: &mut Effects,
+    ) {
+        self.write(body, PayloadClaim::default());
+        if fence > 0 {
+            trim::add_token(fence, &mut self.scratch);
+        }
         self.send_written(connection, Vec::new(), effects);
     }
 

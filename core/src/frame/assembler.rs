@@ -149,7 +149,10 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         let collected = match self.collect() {
             Err(Refusal::UnknownKind {
                 found: v2::append::KIND,
-            }) => self.collect_extended_append(),
+            }) => self.collect_extended(Kind::Append, v2::append::is_valid),
+            Err(Refusal::UnknownKind {
+                found: v2::trim::KIND,
+            }) => self.collect_extended(Kind::TrimRequest, v2::trim::is_valid),
             Err(Refusal::UnknownKind { found: batch::KIND }) if self.gate != Gate::Hello => {
                 self.collect_batch()
             }
@@ -167,13 +170,16 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         Ok(result.inspect_err(|_| self.abandon())?.map(Received::V2))
     }
 
-    /// Continues with the front frame as an `Append` that has a longer body.
-    fn collect_extended_append(&mut self) -> Result<Option<FrameHeader>, Refusal> {
-        let kind = Kind::Append;
+    /// Continues with the front frame as one of this kind that has a longer body.
+    fn collect_extended(
+        &mut self,
+        kind: Kind,
+        is_valid: fn(&FrameHeader) -> bool,
+    ) -> Result<Option<FrameHeader>, Refusal> {
         let header = FrameHeader::read_as(kind, &self.first().expect("the header was just read"));
         self.policy.check(&header)?;
         self.gate.judge(kind)?;
-        if !v2::append::is_valid(&header) {
+        if !is_valid(&header) {
             return Err(Refusal::Malformed { kind });
         }
         self.header = Some(header);

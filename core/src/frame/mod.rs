@@ -256,6 +256,7 @@ impl<'a> Frame<'a> {
         let body = match self.header.kind {
             // An extended append's conditions follow.
             Kind::Append => &self.body[..size_of::<client::ArchivedAppend>()],
+            Kind::TrimRequest => &self.body[..v2::trim::TOKEN_AT],
             _ => self.body,
         };
         Message::read(self.header.kind, body)

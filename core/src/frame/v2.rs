@@ -12,6 +12,7 @@ mod control;
 pub mod fetch;
 mod gossip;
 mod report;
+pub(crate) mod trim;
 
 use bytes::{Bytes, BytesMut};
 use rkyv::api::low::{from_bytes, to_bytes_in_with_alloc};

@@ -294,7 +294,9 @@ impl Shard {
                     self.requests()
                         .on_fetch(slot, connection, version, body, frame)
                 }
-                Message::TrimRequest(body) => self.requests().on_trim(slot, connection, body),
+                Message::TrimRequest(body) => {
+                    self.requests().on_trim(slot, connection, body, frame)
+                }
                 Message::Transfer(body) => self.replication().on_transfer(connection, body),
                 _ => unreachable!("no other request has a kind"),
             };

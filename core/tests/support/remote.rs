@@ -8,7 +8,7 @@ use ringwood_core::client::{
     Isolation, LinkFault, Options, Outcome, Records,
 };
 use ringwood_core::frame::v2::Received;
-use ringwood_core::id::{ConnectionId, Epoch, GroupId, Nanos, ProducerId};
+use ringwood_core::id::{ConnectionId, Epoch, GroupId, Nanos, Offset, ProducerId};
 
 use super::Cluster;
 use super::wire::assemble;
@@ -87,6 +87,10 @@ impl Remote {
     ) {
         self.client
             .fetch(now, group, token, request, isolation, &mut self.effects);
+    }
+
+    pub(crate) fn trim(&mut self, now: Nanos, group: GroupId, before: u64, fence: u64) {
+        (self.client).trim(now, group, before, Offset(before), fence, &mut self.effects);
     }
 
     pub(crate) fn disconnect(&mut self, now: Nanos) {
@@ -168,6 +172,9 @@ impl Remote {
                         }
                     };
                     assert!(results.insert(token, result).is_none());
+                }
+                Effect::Trimmed { token, result } => {
+                    results.insert(token, result.map(|it| it.0).map_err(|_| *error.unwrap()));
                 }
                 Effect::Fetched { token, result } => _ = fetches.insert(token, result),
                 _ => {}

@@ -7,9 +7,11 @@ use super::Requests;
 use super::expiry::SAMPLE_COUNT;
 use crate::archive::Archived;
 use crate::bugs::{self, Bug};
+use crate::frame::Frame;
 use crate::frame::client::{ArchivedTrimRequest, TrimReply};
 use crate::frame::code::TrimOutcome;
 use crate::frame::v2::Aged;
+use crate::frame::v2::trim::{STALE_TOKEN, token_of};
 use crate::id::{ConnectionId, Index, Nanos, NodeId, Offset, RequestId, UnixSeconds};
 use crate::log::block::{BlockKind, TRIM_SIZE, trim_append};
 use crate::raft::ProposeRefusal;
@@ -47,13 +49,22 @@ impl Requests<'_> {
         slot: Slot,
         connection: ConnectionId,
         body: &ArchivedTrimRequest,
+        frame: &Frame<'_>,
     ) {
         let request = RequestId(body.request.to_native());
         let before = Offset(body.before.to_native());
 
-        let result = match self.replicas.groups[slot].log().restoring {
-            Some(_) => Err(TrimOutcome::Busy),
-            None => self.trim(slot, before),
+        let group = &self.replicas.groups[slot];
+        // As for an append, only a committed token refuses.
+        let is_below = |fence| token_of(frame).is_some_and(|token| token < fence);
+        let result = if is_below(group.producers().committed_fence()) {
+            return self.reply_trim(slot, connection, request, STALE_TOKEN);
+        } else if group.log().restoring.is_some() {
+            Err(TrimOutcome::Busy)
+        } else if is_below(group.producers().state().fence) {
+            self.check_trim(slot).and(Err(TrimOutcome::Busy))
+        } else {
+            self.trim(slot, before)
         };
         let outcome = match result {
             Ok(None) => TrimOutcome::Done,
@@ -67,7 +78,7 @@ impl Requests<'_> {
             }
             Err(outcome) => outcome,
         };
-        self.reply_trim(slot, connection, request, outcome);
+        self.reply_trim(slot, connection, request, outcome.code());
     }
 
     /// Whether this node may change either start of the log now.
@@ -141,7 +152,7 @@ impl Requests<'_> {
         for wait in done {
             let (connection, request) = (wait.connection, wait.request);
             let done = TrimOutcome::Done;
-            self.reply_trim(slot, connection, request, done);
+            self.reply_trim(slot, connection, request, done.code());
         }
     }
 
@@ -150,7 +161,7 @@ impl Requests<'_> {
         for wait in std::mem::take(&mut self.requests.logs[slot].trimming) {
             let (connection, request) = (wait.connection, wait.request);
             let outcome = TrimOutcome::NotLeader;
-            self.reply_trim(slot, connection, request, outcome);
+            self.reply_trim(slot, connection, request, outcome.code());
         }
     }
 
@@ -159,7 +170,7 @@ impl Requests<'_> {
         slot: Slot,
         connection: ConnectionId,
         request: RequestId,
-        outcome: TrimOutcome,
+        outcome: u8,
     ) {
         let group = &self.replicas.groups[slot];
         let leader = group.raft().leader();
@@ -168,7 +179,7 @@ impl Requests<'_> {
             first_offset: group.start().0,
             end_offset: group.end_offset().0,
             leader: leader.unwrap_or_default().0,
-            outcome: outcome.code(),
+            outcome,
         };
         self.cx.reply(connection, &reply);
     }

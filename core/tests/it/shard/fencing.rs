@@ -88,6 +88,41 @@ fn the_token_and_the_retry_window_survive_a_trim_and_new_replicas() {
 }
 
 #[test]
+fn no_trim_follows_a_higher_token_that_it_races_with() {
+    let outcomes = Vec::from_iter((0..16).map(|delay| {
+        let mut cluster = Cluster::new(3);
+        let group = cluster.create(&[0, 1, 2]);
+        cluster.fill(group, 0..3);
+        let [mut old, mut new] = [1, 2].map(|id| Remote::new(id, LONG));
+        old.trim(cluster.now, group, 2, 34);
+        new.submit(
+            cluster.now,
+            group,
+            0,
+            Records::NONE,
+            options(Operation::Fence, 35),
+        );
+        let (mut turn, mut fenced_start) = (0, None);
+        cluster.until("both results", |cluster| {
+            turn += 1;
+            if turn > 8 {
+                old.turn(cluster);
+            }
+            if turn > delay {
+                new.turn(cluster);
+            }
+            if fenced_start.is_none() && !new.results.is_empty() {
+                fenced_start = Some(fetch(cluster, group, 3).first_offset.0);
+            }
+            fenced_start.is_some() && !old.results.is_empty()
+        });
+        assert_eq!(fenced_start, Some(old.results[&2].unwrap_or(0)));
+        old.results[&2].is_ok()
+    }));
+    assert!(outcomes.contains(&true) && outcomes.contains(&false));
+}
+
+#[test]
 fn every_outcome_matches_the_log_and_no_stale_token_commits() {
     let mut seen = BTreeMap::<&str, u32>::new();
     for seed in 0..6 {
