@@ -3,17 +3,23 @@
 //! | to | use |
 //! | --- | --- |
 //! | append and read records | [`Client::log`], [`Log`], [`Record`] |
+//! | append atomically, or on a condition | [`Log::append_batch`], [`Batch`] |
+//! | keep many appends in flight | [`Log::enqueue`], [`Log::flush`] |
+//! | follow a log, as a stream or in batches | [`Log::tail`], [`Log::tail_local`] |
+//! | lock out an earlier leader | [`Log::fence`] |
 //! | connect to a cluster | [`Client::builder`] |
-//! | create a node's data directory, once | [`init`] with a [`Layout`] |
+//! | create a node's data directory | [`NodeBuilder::create_if_missing`] or [`init`], with a [`Layout`] |
 //! | add a node to a running cluster | [`join`], then [`client::admin`] |
 //! | create and delete logs | [`Log::create_if_missing`], [`client::admin`] |
 //! | elect one of your processes | [`client::lease`] |
 //! | use TLS and grants | [`security`] |
 //! | run one node | [`Node::builder`] |
+//! | supervise it | [`Node::stopped`], [`Node::begin_stop`], [`Node::metrics`] |
 //! | learn which nodes are alive | [`Node::watch_members`] |
 //! | run a whole cluster in one process, for tests | [`Cluster`] |
 //!
-//! Nodes run on their own threads and need Linux 6.1 or later. The client needs tokio.
+//! Nodes run on their own threads and need Linux 6.1 or later. The client needs [tokio](client#runtime), and
+//! its calls can be [cancelled](client#cancellation). `examples/work_queue.rs` is a complete service.
 //!
 //! ```
 //! use ringwood_net::{Cluster, ClusterOptions, Record};
@@ -75,8 +81,8 @@ pub mod text;
 mod threading;
 mod transport;
 
-pub use client::Client;
 pub use client::log::{Log, Record};
+pub use client::{Batch, Client};
 pub use config::{JoinError, Layout, VoterAddress, init, init_sharded, join};
 pub use control::leadership::{Leadership, LeadershipWatch};
 pub use failure::{NodeFailure, StartError};

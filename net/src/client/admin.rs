@@ -280,7 +280,9 @@ impl Client {
                 Ok(operation) if operation.state != OperationState::Running => {
                     return Ok(operation);
                 }
-                Err(error @ CatalogError::Refused(_)) => return Err(error),
+                Err(error @ (CatalogError::Refused(_) | CatalogError::Closed)) => {
+                    return Err(error);
+                }
                 _ => {}
             }
         }

@@ -24,7 +24,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// A batch of [`Message`]s or plain values.
+    /// A batch of [`Record`](crate::Record)s, [`Message`]s or plain values.
     pub fn new(messages: impl IntoIterator<Item: Into<Message>>) -> Self {
         Self {
             messages: messages.into_iter().map(Into::into).collect(),
@@ -87,7 +87,7 @@ impl Batch {
     }
 }
 
-/// A batch that is durable on a quorum.
+/// Lower level: a batch that is durable on a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Committed {
@@ -97,7 +97,7 @@ pub struct Committed {
     pub term: u64,
 }
 
-/// A future for a batch's result. Dropping it does not cancel the append.
+/// Lower level: a future for a batch's result. Dropping it does not cancel the append.
 #[derive(Debug)]
 #[must_use = "the result says whether the batch is in the log"]
 pub struct PendingBatch {
@@ -125,7 +125,7 @@ impl Future for PendingBatch {
 }
 
 impl Client {
-    /// A clone whose appends carry a fencing token; 0 means none. Once a log has committed a token, it
+    /// A clone whose appends and [trims](Self::trim) carry a fencing token; 0 means none. Once a log has committed a token, it
     /// always refuses lower ones, with `Fenced` or [`AppendError::StaleToken`].
     #[must_use]
     pub fn with_token(&self, token: u64) -> Self {
@@ -184,6 +184,14 @@ impl Client {
 
     /// Queues a batch, waiting only for queue space, so that several can be in flight. Cancel safe.
     pub async fn enqueue_batch(&self, log: &str, batch: Batch) -> PendingBatch {
+        self.enqueue_batch_in(self.shared().log(log), batch).await
+    }
+
+    pub(super) async fn enqueue_batch_in(
+        &self,
+        queue: Option<Arc<LogQueue>>,
+        batch: Batch,
+    ) -> PendingBatch {
         let Batch {
             mut messages,
             kafka,
@@ -201,7 +209,7 @@ impl Client {
         let (shared, count) = (self.shared(), content.count() as u64);
         let first = match count {
             0 => Pending::refused(AppendError::EmptyBatch),
-            _ => shared.submit(shared.log(log), content, options).await,
+            _ => shared.submit(queue, content, options).await,
         };
         PendingBatch { first, count }
     }

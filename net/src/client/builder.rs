@@ -104,6 +104,8 @@ impl ClientBuilder {
 
     /// Limit on the bytes of records without an outcome; further appends wait. The default is 8
     /// MiB. One record is always admitted.
+    ///
+    /// While some logs fill the queue, the others share a reserve of the same size.
     pub fn queue_bytes(mut self, size: usize) -> Self {
         self.queue_bytes = size.clamp(1, Semaphore::MAX_PERMITS);
         self
@@ -191,7 +193,7 @@ impl ClientBuilder {
     }
 
     /// Connects to the endpoints and discovers the cluster. After the first answer, it waits at most half
-    /// a second for the others, unless the answers disagree. Spawns a task on the current runtime.
+    /// a second for the others, unless the answers disagree. The client [runs](super#runtime) on the current runtime.
     ///
     /// # Errors
     /// See [`ConnectError`]. Returns as soon as each endpoint has failed once.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -16,7 +17,9 @@ use ringwood_core::topology::are_foreign;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use thiserror::Error;
-use tokio::sync::Semaphore;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::channel::{Channel, ForeignNode};
@@ -30,6 +33,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Writes in progress. With many more, they would push each other out of the catalog's window of
 /// decisions, and have to start again.
 const WRITE_COUNT_MAX: usize = 512;
+/// Connections for long polls to one node. When full, they take over half of its memory for calls.
+const POLL_CHANNEL_COUNT_MAX: usize = 16;
 
 /// Why a request to the catalog failed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -47,6 +52,9 @@ pub enum CatalogError {
     /// The request was sent and not confirmed. It may have taken effect, or still may.
     #[error("the request was not confirmed in time, and may still take effect")]
     Unknown,
+    /// The client is closed.
+    #[error("the client is closed")]
+    Closed,
 }
 
 impl From<Failure> for CatalogError {
@@ -60,7 +68,7 @@ impl From<Failure> for CatalogError {
     }
 }
 
-type Slot = Arc<tokio::sync::Mutex<Option<Channel>>>;
+type Slot = Arc<tokio::sync::Mutex<Vec<Channel>>>;
 
 #[derive(Debug, Default)]
 struct Nodes {
@@ -68,7 +76,7 @@ struct Nodes {
     cluster: (ClusterId, u64),
     /// The one that answered last comes first.
     addresses: Arc<[String]>,
-    /// Long polls have their own connection, so that they cannot delay a lease renewal.
+    /// Long polls have their own connections, so that they cannot delay a lease renewal.
     channels: BTreeMap<(String, bool), Slot>,
 }
 
@@ -77,6 +85,10 @@ struct Nodes {
 pub(super) struct Calls {
     nodes: Mutex<Nodes>,
     writes: Semaphore,
+    is_closed: AtomicBool,
+    closing: Notify,
+    /// Where all of the client's tasks run.
+    pub(super) runtime: Handle,
     pub(super) timeout: Duration,
     pub(super) tls: Option<Tls>,
 }
@@ -87,9 +99,60 @@ impl Calls {
         Self {
             nodes: Mutex::default(),
             writes: Semaphore::new(WRITE_COUNT_MAX),
+            is_closed: AtomicBool::new(false),
+            closing: Notify::new(),
+            runtime: Handle::current(),
             tls,
             timeout: timeout.min(Duration::from_secs(86_400)),
         }
+    }
+
+    /// Refuses new requests, except for releases.
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.closing.notify_waiters();
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
+    }
+
+    /// Each connection ends with its last request.
+    pub(super) fn disconnect(&self) {
+        lock(&self.nodes).channels.clear();
+    }
+
+    /// Drops `work` when the client closes.
+    pub(super) async fn unless_closed<F: Future>(
+        &self,
+        work: F,
+    ) -> Result<F::Output, CatalogError> {
+        let closing = self.closing.notified();
+        self.require_open().await?;
+        tokio::select! {
+            biased;
+            () = closing => Err(CatalogError::Closed),
+            output = work => Ok(output),
+        }
+    }
+
+    pub(super) async fn require_open(&self) -> Result<(), CatalogError> {
+        if self.is_closed() {
+            // A caller that retries at once must not block its thread.
+            yield_now().await;
+            return Err(CatalogError::Closed);
+        }
+        Ok(())
+    }
+
+    /// Runs `work` on the client's runtime, until this future is dropped. `None` if the runtime has ended.
+    pub(super) async fn in_task<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let mut task = JoinSet::new();
+        task.spawn_on(work, &self.runtime);
+        task.join_next().await?.ok()
     }
 
     pub(super) fn set_nodes(&self, cluster: (ClusterId, u64), mut addresses: Vec<String>) {
@@ -133,14 +196,15 @@ impl Calls {
             nanos(self.timeout),
             nanos(hedge),
         );
+        let command = match &request {
+            Request::Lease { command, .. } => Some(command),
+            _ => None,
+        };
         // Renewals must not queue, and one request has many.
-        let is_renewal = matches!(
-            request,
-            Request::Lease {
-                command: Command::RenewAll(_),
-                ..
-            }
-        );
+        let is_renewal = matches!(command, Some(Command::RenewAll(_)));
+        if !matches!(command, Some(Command::Release { .. })) {
+            self.require_open().await?;
+        }
         let _permit = match request.as_write() {
             Some(_) if !is_renewal => {
                 let busy = |_| {
@@ -174,7 +238,10 @@ impl Calls {
                     biased;
                     Some((at, (was_stamped, result))) = attempts.next() => match result {
                         Ok(answer) => {
-                            self.prefer(&addresses[at]);
+                            // Otherwise long polls at two nodes would keep closing each other's connections.
+                            if at > 0 {
+                                self.prefer(&addresses[at]);
+                            }
                             return Ok(answer);
                         }
                         Err(fault) => lock(&caller).on_fault(clock::now(), at, was_stamped, fault),
@@ -297,16 +364,29 @@ impl Calls {
             let slot = Arc::clone(slot.or_default());
             (nodes.cluster, slot)
         };
-        let mut slot = slot.lock().await;
-        let is_usable = |it: &&Channel| it.is_open() && !are_foreign(identity, it.identity);
-        if let Some(channel) = slot.as_ref().filter(is_usable) {
-            return Ok(channel.clone());
+        let choose = move |open: &mut Vec<Channel>| {
+            open.retain(|it| it.is_open() && !are_foreign(identity, it.identity));
+            let free = open.iter().find(|it| !is_long_poll || it.has_room());
+            free.or(open.get(POLL_CHANNEL_COUNT_MAX - 1)).cloned()
+        };
+        if let Some(channel) = slot.try_lock().ok().and_then(|mut it| choose(&mut it)) {
+            return Ok(channel);
         }
-        let channel = Channel::open(address, cluster, self.tls.clone()).await?;
-        if ![0, channel.identity].contains(&identity) {
-            return Err(io::Error::other(ForeignNode));
-        }
-        Ok(slot.insert(channel).clone())
+        let (address, tls) = (address.to_owned(), self.tls.clone());
+        // The socket must outlive the caller's runtime, and a caller that pauses must not hold the lock.
+        let opened = self.in_task(async move {
+            let mut open = slot.lock().await;
+            if let Some(channel) = choose(&mut open) {
+                return Ok(channel);
+            }
+            let channel = Box::pin(Channel::open(&address, cluster, tls)).await?;
+            if ![0, channel.identity].contains(&identity) {
+                return Err(io::Error::other(ForeignNode));
+            }
+            open.push(channel.clone());
+            Ok(channel)
+        });
+        (opened.await).unwrap_or_else(|| Err(io::Error::other(CatalogError::Closed)))
     }
 
     fn prefer(&self, address: &str) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -11,7 +12,7 @@ use ringwood_core::frame::message::Message;
 use ringwood_core::frame::v2::{self, Received};
 use ringwood_core::id::{ClusterId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::connection::{Connection, READ_SIZE};
 use super::dial;
@@ -23,7 +24,7 @@ const OUTSTANDING_COUNT_MAX: usize = 1000;
 /// Several times the largest snapshot.
 const REPLY_SIZE_MAX: usize = 256 << 20;
 
-type Outgoing = (Vec<u8>, oneshot::Sender<Vec<u8>>);
+type Outgoing = (Vec<u8>, oneshot::Sender<Vec<u8>>, OwnedSemaphorePermit);
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -39,6 +40,8 @@ pub(crate) struct Channel {
     /// The identity of its cluster, or 0 if it has named none.
     pub(crate) identity: u64,
     requests: mpsc::UnboundedSender<Outgoing>,
+    /// Bounds `requests`. A request keeps its permit until its reply, also if the caller has left.
+    slots: Arc<Semaphore>,
 }
 
 impl Channel {
@@ -65,11 +68,17 @@ impl Channel {
             node,
             identity,
             requests,
+            slots: Arc::new(Semaphore::new(OUTSTANDING_COUNT_MAX)),
         })
     }
 
     pub(super) fn is_open(&self) -> bool {
         !self.requests.is_closed()
+    }
+
+    /// Whether a request would be sent at once. Each clone stands for a caller, who may not have sent yet.
+    pub(super) fn has_room(&self) -> bool {
+        self.slots.available_permits() > 0 && self.requests.strong_count() <= OUTSTANDING_COUNT_MAX
     }
 
     /// Sends a request. The outer error means that the connection broke.
@@ -98,7 +107,8 @@ impl Channel {
         decode: Decoder,
     ) -> io::Result<Result<AnyReply, CallError>> {
         let (reply, replied) = oneshot::channel();
-        let _ = self.requests.send((body, reply));
+        let slot = Arc::clone(&self.slots).acquire_owned().await;
+        let _ = self.requests.send((body, reply, slot.expect("not closed")));
         let body = replied
             .await
             .map_err(|_| io::Error::other("the connection was closed"))?;
@@ -126,13 +136,13 @@ impl Connection {
                 };
                 let entry = waiting
                     .get_mut(&reply.request)
-                    .filter(|(body, _)| body.len() < REPLY_SIZE_MAX);
+                    .filter(|(body, ..)| body.len() < REPLY_SIZE_MAX);
                 entry
                     .ok_or(io::ErrorKind::InvalidData)?
                     .0
                     .extend(reply.body);
                 if reply.is_last != 0
-                    && let Some((body, sender)) = waiting.remove(&reply.request)
+                    && let Some((body, sender, _)) = waiting.remove(&reply.request)
                 {
                     let _ = sender.send(body);
                 }
@@ -143,10 +153,13 @@ impl Connection {
             let (mut reader, mut writer) = tokio::io::split(&mut self.stream);
             tokio::select! {
                 biased;
-                next = requests.recv(), if waiting.len() < OUTSTANDING_COUNT_MAX => {
-                    let Some((body, reply)) = next else { return Ok(()) };
+                next = requests.recv() => {
+                    let Some((body, reply, slot)) = next else { return Ok(()) };
+                    if reply.is_closed() {
+                        continue;
+                    }
                     request += 1;
-                    waiting.insert(request, (Vec::new(), reply));
+                    waiting.insert(request, (Vec::new(), reply, slot));
                     let frame = v2::Message::Call(v2::Call { request, body }).frame(self.tag);
                     unsent.extend_from_slice(&dial::encrypt(&mut self.tls, frame));
                 }

@@ -30,6 +30,7 @@ use super::filling::Filling;
 use super::link::{Link, Read};
 use super::polling::Polling;
 use super::queue::{Command, LogQueue, Shared};
+use super::{AppendError, NotCommittedReason};
 use crate::clock;
 use crate::security::freshness::Freshness;
 
@@ -38,30 +39,11 @@ const PASS_COUNT: usize = 16;
 
 /// The recipient of a token's result.
 enum Waiter {
-    Batch(Box<Filling>),
+    Batch(Arc<LogQueue>, Box<Filling>),
     Fetch(oneshot::Sender<Result<FetchedBlocks, Failed>>),
     Transfer(oneshot::Sender<Result<(), Failed>>),
     Trim(oneshot::Sender<Result<Offset, Failed>>),
     Survey(oneshot::Sender<Vec<NodeReport>>),
-}
-
-impl Waiter {
-    /// Whether the caller has dropped the request. Appends are completed regardless.
-    fn is_gone(&mut self, cx: &mut Context<'_>) -> bool {
-        match self {
-            Self::Batch(_) => false,
-            Self::Fetch(answer) => is_dropped(answer, cx),
-            Self::Transfer(answer) => is_dropped(answer, cx),
-            Self::Trim(answer) => is_dropped(answer, cx),
-            Self::Survey(answer) => is_dropped(answer, cx),
-        }
-    }
-}
-
-/// Whether the receiver was dropped; if not, the task is woken when it is. `is_closed` comes first because
-/// polling thousands of dropped receivers would exhaust tokio's cooperative budget.
-fn is_dropped<T>(answer: &mut oneshot::Sender<T>, cx: &mut Context<'_>) -> bool {
-    answer.is_closed() || answer.poll_closed(cx).is_ready()
 }
 
 /// The client's background task.
@@ -76,7 +58,7 @@ pub(super) struct Driver {
     queues: Vec<Arc<LogQueue>>,
     /// More of them, which wait until `core` names them as having room.
     blocked: IdMap<GroupId, Arc<LogQueue>>,
-    /// Batches whose queue space is about to be released.
+    /// Batches whose memory is about to be reused.
     settled: VecDeque<Box<Filling>>,
     /// Work is left for which nothing will wake the task.
     needs_pass: bool,
@@ -148,9 +130,21 @@ impl Driver {
         let count = self.queues.len();
         let commands = self.shared.receive(cx.waker(), &mut self.queues);
         self.fresh |= self.queues.len() > count;
-        for command in commands {
-            let token = self.token();
+        for (token, command) in commands {
             let (waiter, input) = match command {
+                Command::Close { ended } => {
+                    self.closing = true;
+                    self.ended.extend(ended);
+                    continue;
+                }
+                Command::Cancel { group, token } => {
+                    if self.waiters.remove(&token).is_some() {
+                        self.core.cancel(group, token);
+                    }
+                    continue;
+                }
+                // Readers that take turns would otherwise keep the task alive.
+                _ if self.closing => continue,
                 Command::Fetch {
                     group,
                     request,
@@ -173,15 +167,13 @@ impl Driver {
                 Command::Trim {
                     group,
                     before,
+                    fence,
                     answer,
-                } => (
-                    Waiter::Trim(answer),
-                    Input::Trim {
-                        group,
-                        token,
-                        before,
-                    },
-                ),
+                } => {
+                    let (now, effects) = (clock::now(), &mut self.effects);
+                    self.core.trim(now, group, token, before, fence, effects);
+                    (Waiter::Trim(answer), Input::Tick)
+                }
                 Command::Survey {
                     wish,
                     timeout,
@@ -198,11 +190,6 @@ impl Driver {
                     self.core.want_revision(revision);
                     continue;
                 }
-                Command::Close { ended } => {
-                    self.closing = true;
-                    self.ended.extend(ended);
-                    continue;
-                }
             };
             self.waiters.insert(token, waiter);
             self.step(input);
@@ -210,7 +197,7 @@ impl Driver {
     }
 
     fn token(&mut self) -> u64 {
-        self.next_token += 1;
+        self.next_token += 2;
         self.next_token
     }
 
@@ -259,7 +246,8 @@ impl Driver {
             let (token, records) = (self.token(), batch.take_records());
             let (times, effects) = ((token, batch.since, batch.until), &mut self.effects);
             (self.core).submit(now, group, times, records, batch.options, effects);
-            self.waiters.insert(token, Waiter::Batch(batch));
+            self.waiters
+                .insert(token, Waiter::Batch(Arc::clone(&queue), batch));
             self.polling.batch_count += 1;
             self.polling.submitted_at = now;
             if is_last {
@@ -332,7 +320,8 @@ impl Driver {
     fn perform(&mut self, task: &Waker) {
         while let Some((effect, error)) = self.effects.take_with_error() {
             let failed = |cause| match error.as_deref() {
-                Some(ringwood_core::client::AppendError::Denied) => Failed::Denied,
+                Some(AppendError::Denied) => Failed::Denied,
+                Some(AppendError::NotCommitted(NotCommittedReason::Fenced)) => Failed::StaleToken,
                 Some(_) => Failed::Unavailable,
                 None => Failed::Other(cause),
             };
@@ -367,13 +356,13 @@ impl Driver {
                 }
                 Effect::Welcomed => self.on_welcomed(),
                 Effect::Appended { token, outcome } => {
-                    if let Some(Waiter::Batch(batch)) = self.waiters.remove(&token) {
+                    if let Some(Waiter::Batch(queue, batch)) = self.waiters.remove(&token) {
                         self.has_settled = true;
                         self.polling.batch_count -= 1;
                         if let Some(error) = error {
                             batch.shared_outcome.error.get_or_init(|| *error);
                         }
-                        batch.shared_outcome.settle(outcome);
+                        self.shared.settle(&queue, &batch, outcome);
                         self.settled.push_back(batch);
                     }
                 }
@@ -403,7 +392,7 @@ impl Driver {
             }
         }
         if !self.settled.is_empty() {
-            self.shared.on_settled(&mut self.settled);
+            self.shared.recycle(&mut self.settled);
         }
     }
 
@@ -479,15 +468,11 @@ impl Driver {
         if self
             .ready
             .as_mut()
-            .is_some_and(|ready| is_dropped(ready, cx))
+            .is_some_and(|ready| ready.poll_closed(cx).is_ready())
         {
             return true;
         }
-        let mut waiters = self.waiters.values_mut();
-        self.closing
-            && self.queues.is_empty()
-            && self.blocked.is_empty()
-            && waiters.all(|waiter| waiter.is_gone(cx))
+        self.closing && self.queues.is_empty() && self.blocked.is_empty() && self.waiters.is_empty()
     }
 }
 
@@ -550,8 +535,8 @@ impl Drop for Driver {
             self.perform(Waker::noop());
         }
         for waiter in std::mem::take(&mut self.waiters).into_values() {
-            if let Waiter::Batch(batch) = waiter {
-                batch.shared_outcome.settle(Outcome::Unknown);
+            if let Waiter::Batch(queue, batch) = waiter {
+                self.shared.settle(&queue, &batch, Outcome::Unknown);
             }
         }
         self.shared.end();
@@ -559,7 +544,7 @@ impl Drop for Driver {
         self.queues
             .iter()
             .chain(self.blocked.values())
-            .for_each(|queue| super::queue::refuse_all(queue));
+            .for_each(|queue| self.shared.refuse_all(queue));
     }
 }
 

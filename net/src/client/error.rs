@@ -117,6 +117,9 @@ pub enum FetchError {
         "the records are unavailable: the archive does not answer, or the log is being restored"
     )]
     Unavailable,
+    /// The trim carries a fencing token, and the log has committed a higher one.
+    #[error("the log is fenced with a higher token")]
+    StaleToken,
 }
 
 /// Why a fetch, trim or transfer has no answer.
@@ -124,6 +127,7 @@ pub enum FetchError {
 pub(super) enum Failed {
     Denied,
     Unavailable,
+    StaleToken,
     Other(AskError),
 }
 
@@ -131,6 +135,7 @@ impl From<Failed> for FetchError {
     fn from(failed: Failed) -> Self {
         match failed {
             Failed::Denied => Self::Denied,
+            Failed::StaleToken => Self::StaleToken,
             Failed::Unavailable => Self::Unavailable,
             Failed::Other(error) => error.into(),
         }
@@ -141,7 +146,7 @@ impl From<Failed> for TransferError {
     fn from(failed: Failed) -> Self {
         match failed {
             Failed::Denied => Self::Denied,
-            Failed::Unavailable => AskError::TimedOut.into(),
+            Failed::Unavailable | Failed::StaleToken => AskError::TimedOut.into(),
             Failed::Other(error) => error.into(),
         }
     }
@@ -161,6 +166,7 @@ impl FetchError {
             | Self::Rewound { .. }
             | Self::OtherCluster
             | Self::Denied
+            | Self::StaleToken
             | Self::Closed => false,
         }
     }

@@ -22,6 +22,8 @@ pub(super) struct Filling {
     pub(super) large: Option<Records>,
     pub(super) options: Options,
     pub(super) count: u64,
+    /// Its place among its log's batches, from 1.
+    pub(super) number: u64,
     /// Its share of the queue limit, in bytes.
     pub(super) cost: usize,
     /// When its first and its last record were queued.

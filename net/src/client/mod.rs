@@ -4,8 +4,28 @@
 //! duplicating records. Records submitted while earlier appends are in flight form the next batch,
 //! so there is no linger time to tune.
 //!
-//! Most programs need only [`Client::log`]; see the [`log`] module. The client's own methods add read modes,
-//! atomic and conditional batches, [leases](lease) and [administration](admin).
+//! Most programs need only a [`Log`](log::Log), [leases](lease) and [administration](admin). The appends and
+//! reads of [`Client`] itself are the lower level, with their own types: [`Message`], [`StoredMessage`],
+//! [`Outcome`], [`Record`] and [`Tail`].
+//!
+//! # Runtime
+//!
+//! A client's connections, lease renewals and observers run on the runtime that called
+//! [`connect`](ClientBuilder::connect), so keep that one running. Its end closes the client. The handles work
+//! on any tokio runtime that has timers.
+//!
+//! # Cancellation
+//!
+//! Every future may be dropped at any time. A node ends an abandoned wait by itself, within two seconds.
+//!
+//! | dropped call | what may have happened |
+//! | --- | --- |
+//! | `connect`, `flush`, and every call that only reads or waits | Nothing. A reader or an observer keeps its position and its request until it is dropped itself. |
+//! | `enqueue` and its variants | Nothing is queued. |
+//! | `append` and its variants, `fence`, `next_sequence`, `resolve` | If it was queued, it is completed in its order. `resolve` may thus end the producer's epoch. |
+//! | `acquire_lease`, `campaign`, `Lease::release` | The claim is released in the background. If the catalog does not answer, it expires. |
+//! | `close` | The client closes all the same. |
+//! | any other change, such as a trim, a new log or an unmanaged lease | It is not sent again, but may have taken effect, or still may. Repeat it to be sure. |
 
 pub mod admin;
 mod archive;
@@ -29,13 +49,15 @@ mod polling;
 mod queue;
 mod read;
 pub(crate) mod reply;
+mod room;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod trim;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -44,7 +66,7 @@ use ringwood_core::client::{AbortCache, Wish};
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::frame::refusal::Refusal;
 use ringwood_core::frame::v2::Settings;
-use ringwood_core::id::{GroupId, Nanos, NodeId, Offset};
+use ringwood_core::id::{GroupId, Nanos, NodeId};
 use ringwood_core::topology::{CATALOG, CATALOG_NAME, kept_name, main_name};
 use tokio::sync::oneshot;
 
@@ -89,7 +111,9 @@ const STATUS_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 const EPOCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A handle to a cluster connection, cheap to clone. After the last clone is dropped, the
-/// background task finishes the queued appends and exits.
+/// background task finishes the queued appends and exits. Logs, readers and leases count as clones.
+///
+/// See the module for its [runtime](self#runtime), and for [dropping its futures](self#cancellation).
 #[derive(Clone, Debug)]
 pub struct Client {
     handle: Arc<Handle>,
@@ -106,6 +130,8 @@ struct Handle {
     aborts: Mutex<AbortCache>,
     joining: read::Joining,
     manifests: read::Manifests,
+    /// The cluster is known to have the feature level for fenced trims.
+    fences_trims: AtomicBool,
     shared: Arc<Shared>,
 }
 
@@ -128,6 +154,7 @@ impl Client {
                 aborts: <_>::default(),
                 joining: <_>::default(),
                 manifests: <_>::default(),
+                fences_trims: <_>::default(),
                 shared,
             }),
             token: 0,
@@ -136,7 +163,7 @@ impl Client {
         }
     }
 
-    fn shared(&self) -> &Shared {
+    fn shared(&self) -> &Arc<Shared> {
         &self.handle.shared
     }
 
@@ -276,13 +303,12 @@ impl Client {
     }
 
     async fn survey(&self, wish: Wish) -> Vec<NodeReport> {
-        let (answer, result) = oneshot::channel();
-        self.shared().command(Command::Survey {
+        let asked = self.shared().ask(None, |answer| Command::Survey {
             wish,
             timeout: STATUS_TIMEOUT,
             answer,
         });
-        if let Ok(reports) = result.await {
+        if let Some(reports) = asked.await {
             return reports;
         }
         let cluster = self.shared().cluster();
@@ -293,37 +319,6 @@ impl Client {
             result: Err(LinkFault::Stopped),
         });
         reports.collect()
-    }
-
-    /// Discards the records before offset `before`. They are no longer served, and every replica
-    /// deletes the segments that become empty. Idempotent. Returns the log's start offset, which is
-    /// higher if it was already trimmed further.
-    ///
-    /// # Errors
-    /// [`FetchError::BeyondEnd`] if `before` is past the committed end. Retries until the request
-    /// timeout; after a timeout or connection error, the trim may still have been applied.
-    pub async fn trim(&self, log: &str, before: u64) -> Result<u64, FetchError> {
-        let group = self.known_id(log)?;
-        if let Some(compacted) = self.compacted(log, group) {
-            return Box::pin(compacted.trim_both(before)).await;
-        }
-        let first = self.trim_group(group, before).await?;
-        match self.compacted_below(log, group, first).await? {
-            Some(compacted) => Box::pin(compacted.trim_both(before)).await,
-            None => Ok(first),
-        }
-    }
-
-    async fn trim_group(&self, group: GroupId, before: u64) -> Result<u64, FetchError> {
-        let (answer, result) = oneshot::channel();
-        let before = Offset(before);
-        self.shared().command(Command::Trim {
-            group,
-            before,
-            answer,
-        });
-        let first = result.await.map_err(|_| FetchError::Closed)??;
-        Ok(first.0)
     }
 
     /// Transfers a log's leadership to the named node.
@@ -339,21 +334,24 @@ impl Client {
         let cluster = self.shared().cluster();
         let named = cluster.nodes.iter().find(|node| node.name == to_node_name);
         let to = named.ok_or(TransferError::UnknownNode)?.id;
-        let (answer, result) = oneshot::channel();
-        self.shared()
-            .command(Command::Transfer { group, to, answer });
-        Ok(result.await.map_err(|_| TransferError::Closed)??)
+        let command = |answer| Command::Transfer { group, to, answer };
+        let asked = self.shared().ask(Some(group), command);
+        Ok(asked.await.ok_or(TransferError::Closed)??)
     }
 
     /// Closes the client and all its clones, and waits for outstanding requests. Appends are waited
     /// for even if their futures were dropped; other abandoned requests are not.
+    ///
+    /// Campaigns are withdrawn, and they, observers and readers end with an error. A held lease reports its loss
+    /// at once. It passes on when it is dropped or expires, because its holder may still be at work.
     pub async fn close(self) {
-        self.shared().keeper.releasing.closed().await;
         self.shared().close();
         let (ended, result) = oneshot::channel();
         self.shared().command(Command::Close { ended: Some(ended) });
         // The sender is never used: it is dropped when the task ends.
         let _ = result.await;
+        self.shared().keeper.releasing.closed().await;
+        self.shared().calls.disconnect();
     }
 }
 

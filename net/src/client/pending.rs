@@ -39,7 +39,7 @@ impl SharedOutcome {
     }
 }
 
-/// A future for one record's [`Outcome`]. Dropping it does not cancel the append.
+/// Lower level: a future for one record's [`Outcome`]. Dropping it does not cancel the append.
 #[derive(Debug)]
 #[must_use = "the outcome says whether the record is in the log"]
 pub struct Pending {

@@ -4,9 +4,10 @@
 //! record takes a short lock and a copy into its batch. The driver is woken only when a log's queue was idle.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
-use std::task::Waker;
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use ringwood_core::client::{
@@ -21,13 +22,14 @@ use ringwood_core::frame::v2::append::Operation;
 use ringwood_core::id::{GroupId, Nanos, NodeId, Offset};
 use ringwood_core::limits::{APPEND_RECORD_COUNT_MAX, LARGE_FRAGMENT_SIZE};
 use ringwood_core::topology::{CATALOG, CATALOG_NAME};
-use tokio::sync::{Semaphore, TryAcquireError, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
 
 use super::calls::Calls;
 use super::error::Failed;
 use super::filling::{Filling, Spares};
 use super::lease::Keeper;
 use super::pending::Pending;
+use super::room::Room;
 use crate::clock;
 use crate::threading::lock;
 
@@ -75,6 +77,13 @@ struct Batches {
     is_used: bool,
     /// An oversized record was refused, and no later record may be stored.
     stopped_by: Option<AppendError>,
+    last_number: u64,
+    /// The numbers of the batches without an outcome, in order, including those that the driver has.
+    unsettled: VecDeque<u64>,
+    /// The first failure that no flush has reported.
+    failure: Option<AppendError>,
+    /// A task waits for the next outcome.
+    is_watched: bool,
 }
 
 /// Records for one log that wait for room in its window.
@@ -84,6 +93,11 @@ pub(super) struct LogQueue {
     /// The log's name no longer leads here.
     pub(super) is_retired: AtomicBool,
     batches: Mutex<Batches>,
+    /// Its share of the room. It changes only under the lock.
+    cost: AtomicUsize,
+    /// Held while a submission waits for room, so that later ones keep their order.
+    turn: Semaphore,
+    settled: Notify,
 }
 
 impl LogQueue {
@@ -92,6 +106,9 @@ impl LogQueue {
             group,
             is_retired: AtomicBool::new(false),
             batches: Mutex::default(),
+            cost: AtomicUsize::new(0),
+            turn: Semaphore::new(1),
+            settled: Notify::new(),
         }
     }
 
@@ -103,12 +120,13 @@ impl LogQueue {
         options: Options,
         size: usize,
         cost: usize,
-        spares: &Mutex<Spares>,
+        shared: &Shared,
     ) -> Result<(Pending, bool), AppendError> {
         let now = clock::now();
         let mut batches = lock(&self.batches);
         let is_own = options.conditions.operation == Operation::Append;
         if let Some(error) = batches.stopped_by.filter(|_| is_own) {
+            batches.failure.get_or_insert(error);
             return Err(error);
         }
         let count = content.count();
@@ -125,7 +143,10 @@ impl LogQueue {
                 && now.since(last.since) <= AGE_SPREAD_MAX
         };
         if !batches.list.back().is_some_and(|last| fits(last)) {
-            let mut batch = lock(spares).take();
+            let mut batch = lock(&shared.spares).take();
+            batches.last_number += 1;
+            batch.number = batches.last_number;
+            batches.unsettled.push_back(batch.number);
             (batch.options, batch.since) = (options, now);
             batches.list.push_back(batch);
         }
@@ -142,6 +163,9 @@ impl LogQueue {
         let pending = Pending::waiting(Arc::clone(&last.shared_outcome), last.count);
         last.count += count as u64;
         last.cost += cost;
+        let own = self.cost.load(Ordering::Relaxed);
+        self.cost.store(own + cost, Ordering::Relaxed);
+        shared.room.take(own, cost);
         last.until = now;
         last.options.conditions.has_attributes |= options.conditions.has_attributes;
         batches.is_used = true;
@@ -178,6 +202,7 @@ pub(super) enum Command {
     Trim {
         group: GroupId,
         before: Offset,
+        fence: u64,
         answer: oneshot::Sender<Result<Offset, Failed>>,
     },
     Survey {
@@ -185,17 +210,54 @@ pub(super) enum Command {
         timeout: Nanos,
         answer: oneshot::Sender<Vec<NodeReport>>,
     },
+    /// Nobody waits for this request any more.
+    Cancel { group: Option<GroupId>, token: u64 },
     /// Fetch metadata of at least this revision.
     Refresh { revision: u64 },
     /// End once all submitted work has finished. `ended` is dropped then.
     Close { ended: Option<oneshot::Sender<()>> },
 }
 
+/// The answer to a command, or `None` if the client is closed. Dropping it cancels the command.
+pub(super) struct Asked<T> {
+    /// `None` once it is answered.
+    shared: Option<Arc<Shared>>,
+    group: Option<GroupId>,
+    token: u64,
+    result: oneshot::Receiver<T>,
+}
+
+impl<T> Future for Asked<T> {
+    type Output = Option<T>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
+        let result = ready!(Pin::new(&mut self.result).poll(cx));
+        self.shared = None;
+        Poll::Ready(result.ok())
+    }
+}
+
+impl<T> Drop for Asked<T> {
+    fn drop(&mut self) {
+        let Self { group, token, .. } = *self;
+        let Some(shared) = &self.shared else { return };
+        let mut inbox = lock(&shared.inbox);
+        let at = inbox.commands.binary_search_by_key(&token, |it| it.0);
+        let unseen = at.map(|at| inbox.commands.remove(at));
+        drop(inbox);
+        if unseen.is_err() {
+            shared.command(Command::Cancel { group, token });
+        }
+    }
+}
+
 /// What the driver has not seen yet.
 #[derive(Debug, Default)]
 struct Inbox {
     queues: Vec<Arc<LogQueue>>,
-    commands: Vec<Command>,
+    /// Each with its token. Those are odd, and the tokens of batches are even.
+    commands: Vec<(u64, Command)>,
+    command_count: u64,
     waker: Option<Waker>,
     /// The driver has ended.
     ended: bool,
@@ -216,9 +278,7 @@ pub(super) struct Shared {
     logs: RwLock<HashMap<String, Arc<LogQueue>>>,
     cluster: RwLock<Arc<Cluster>>,
     settings: Mutex<BTreeMap<NodeId, Settings>>,
-    /// One permit per byte of the queue limit.
-    room: Semaphore,
-    queue_bytes: usize,
+    room: Room,
     stops_on_failure: bool,
 }
 
@@ -240,8 +300,7 @@ impl Shared {
             logs: RwLock::default(),
             settings: Mutex::default(),
             cluster: RwLock::new(Arc::new(cluster)),
-            room: Semaphore::new(queue_bytes),
-            queue_bytes,
+            room: Room::new(queue_bytes),
             stops_on_failure,
         }
     }
@@ -260,7 +319,6 @@ impl Shared {
         content: Content<'_>,
         mut options: Options,
     ) -> Pending {
-        let refused = |reason| Pending::refused(AppendError::NotCommitted(reason));
         let checked = match &content {
             Content::Messages(messages) => {
                 options.conditions.has_attributes = messages.iter().any(Message::has_attributes);
@@ -278,26 +336,33 @@ impl Shared {
         let (size, is_large) = match checked {
             Ok(checked) => checked,
             Err(error) => {
-                if let Some(queue) = queue.filter(|_| self.stops_on_failure) {
-                    lock(&queue.batches).stopped_by = Some(error);
+                if let Some(queue) = queue {
+                    let mut batches = lock(&queue.batches);
+                    batches.failure.get_or_insert(error);
+                    batches.stopped_by = self.stops_on_failure.then_some(error);
                 }
                 return Pending::refused(error);
             }
         };
         let Some(queue) = queue else {
-            return refused(NotCommittedReason::UnknownLog);
+            return Pending::refused(AppendError::NotCommitted(NotCommittedReason::UnknownLog));
         };
-        // A submission larger than the limit waits until the queue is empty.
-        let cost = (size + RECORD_COST).min(self.queue_bytes);
-        // Fits: a record is far below 4 GiB.
-        let permits = cost as u32;
-        match self.room.try_acquire_many(permits) {
-            Ok(permit) => permit.forget(),
-            Err(TryAcquireError::Closed) => return refused(NotCommittedReason::Stopping),
-            Err(TryAcquireError::NoPermits) => match self.room.acquire_many(permits).await {
-                Ok(permit) => permit.forget(),
-                Err(_) => return refused(NotCommittedReason::Stopping),
-            },
+        // A submission larger than the limit waits until its log's queue is empty.
+        let cost = (size + RECORD_COST).min(self.room.limit);
+        let has_room = || self.room.admits(queue.cost.load(Ordering::Relaxed), cost);
+        let mut turn = None;
+        if queue.turn.available_permits() == 0 || !has_room() {
+            let wait = self.calls.unless_closed(async {
+                let turn = queue.turn.acquire().await;
+                self.until(&queue, |_| has_room()).await;
+                turn
+            });
+            turn = Box::pin(wait).await.ok();
+        }
+        if self.calls.is_closed() {
+            let error = AppendError::NotCommitted(NotCommittedReason::Stopping);
+            lock(&queue.batches).failure.get_or_insert(error);
+            return Pending::refused(error);
         }
         options.conditions.is_large = is_large;
         // This computes checksums, so it must not hold the queue's lock.
@@ -306,23 +371,69 @@ impl Shared {
         } else {
             content
         };
-        match queue.push(content, options, size, cost, &self.spares) {
+        let pushed = queue.push(content, options, size, cost, self);
+        drop(turn);
+        match pushed {
             Ok((pending, must_notify)) => {
                 if must_notify {
                     self.must_notify(|inbox| inbox.queues.push(queue));
                 }
                 pending
             }
-            Err(error) => {
-                self.room.add_permits(cost);
-                Pending::refused(error)
+            Err(error) => Pending::refused(error),
+        }
+    }
+
+    /// Waits for a condition that depends on the outcomes of batches.
+    async fn until(&self, queue: &LogQueue, is_met: impl Fn(&Batches) -> bool) {
+        loop {
+            let (settled, freed) = (queue.settled.notified(), self.room.freed.notified());
+            {
+                let mut batches = lock(&queue.batches);
+                if is_met(&batches) {
+                    return;
+                }
+                batches.is_watched = true;
+            }
+            tokio::select! {
+                () = settled => {}
+                () = freed => {}
             }
         }
     }
 
-    /// Sends a command to the driver. If the driver has ended, the command and its reply channel are dropped.
-    pub(super) fn command(&self, command: Command) {
-        self.must_notify(|inbox| inbox.commands.push(command));
+    pub(super) async fn flush(&self, queue: &LogQueue) -> Result<(), AppendError> {
+        let last = lock(&queue.batches).last_number;
+        let is_done = |it: &Batches| it.unsettled.front().is_none_or(|first| *first > last);
+        self.until(queue, is_done).await;
+        lock(&queue.batches).failure.take().map_or(Ok(()), Err)
+    }
+
+    /// Sends a command to the driver, and returns its token. If the driver has ended, the command and its reply
+    /// channel are dropped.
+    pub(super) fn command(&self, command: Command) -> u64 {
+        let mut token = 0;
+        self.must_notify(|inbox| {
+            token = 2 * inbox.command_count + 1;
+            inbox.command_count += 1;
+            inbox.commands.push((token, command));
+        });
+        token
+    }
+
+    /// Sends a command that has an answer, at once. `group` is its log, if it has one.
+    pub(super) fn ask<T>(
+        self: &Arc<Self>,
+        group: Option<GroupId>,
+        command: impl FnOnce(oneshot::Sender<T>) -> Command,
+    ) -> Asked<T> {
+        let (answer, result) = oneshot::channel();
+        Asked {
+            shared: Some(Arc::clone(self)),
+            group,
+            token: self.command(command(answer)),
+            result,
+        }
     }
 
     fn must_notify(&self, put: impl FnOnce(&mut Inbox)) {
@@ -353,15 +464,20 @@ impl Shared {
         Arc::clone(&cluster)
     }
 
-    /// Stops accepting records.
-    pub(super) fn close(&self) {
-        self.room.close();
+    /// Stops accepting records and catalog requests, and ends the tenure of every lease.
+    pub(super) fn close(self: &Arc<Self>) {
+        self.calls.close();
+        Keeper::close(self);
     }
 
     // ---- the driver's side
 
     /// Takes the inbox's queues and commands, and registers `waker` for the next arrival.
-    pub(super) fn receive(&self, waker: &Waker, queues: &mut Vec<Arc<LogQueue>>) -> Vec<Command> {
+    pub(super) fn receive(
+        &self,
+        waker: &Waker,
+        queues: &mut Vec<Arc<LogQueue>>,
+    ) -> Vec<(u64, Command)> {
         let mut inbox = lock(&self.inbox);
         queues.append(&mut inbox.queues);
         inbox.waker.get_or_insert_with(|| waker.clone());
@@ -399,20 +515,33 @@ impl Shared {
         *known = Arc::new(cluster.clone());
     }
 
-    /// Releases the queue space and the memory of resolved batches.
-    pub(super) fn on_settled(&self, batches: &mut VecDeque<Box<Filling>>) {
-        let (mut cost, mut spares) = (0, lock(&self.spares));
-        while let Some(batch) = batches.pop_front() {
-            cost += batch.cost;
-            spares.put(batch);
+    /// Gives a batch its outcome, and releases its queue space.
+    pub(super) fn settle(&self, queue: &LogQueue, batch: &Filling, outcome: Outcome) {
+        batch.shared_outcome.settle(outcome);
+        let mut batches = lock(&queue.batches);
+        if outcome.offset().is_none() && batch.count > 0 && batches.failure.is_none() {
+            let first = Pending::waiting(Arc::clone(&batch.shared_outcome), 0);
+            batches.failure = first.error_for(batch.count);
         }
-        drop(spares);
-        self.room.add_permits(cost);
+        let at = batches.unsettled.iter().position(|it| *it == batch.number);
+        batches.unsettled.remove(at.expect("it had no outcome"));
+        let own = queue.cost.load(Ordering::Relaxed) - batch.cost;
+        queue.cost.store(own, Ordering::Relaxed);
+        self.room.free(own, batch.cost);
+        if std::mem::take(&mut batches.is_watched) {
+            queue.settled.notify_waiters();
+        }
+    }
+
+    /// Keeps the memory of settled batches for reuse.
+    pub(super) fn recycle(&self, batches: &mut VecDeque<Box<Filling>>) {
+        let mut spares = lock(&self.spares);
+        batches.drain(..).for_each(|batch| spares.put(batch));
     }
 
     /// Refuses all unseen and future work, because the driver is ending.
-    pub(super) fn end(&self) {
-        self.room.close();
+    pub(super) fn end(self: &Arc<Self>) {
+        self.close();
         let mut inbox = lock(&self.inbox);
         inbox.ended = true;
         let unseen = Inbox {
@@ -423,19 +552,19 @@ impl Shared {
         drop(inbox);
         self.refuse(unseen);
         let logs = self.logs.read().unwrap_or_else(PoisonError::into_inner);
-        logs.values().for_each(|queue| refuse_all(queue));
+        logs.values().for_each(|queue| self.refuse_all(queue));
     }
 
     fn refuse(&self, inbox: Inbox) {
-        inbox.queues.iter().for_each(|queue| refuse_all(queue));
+        inbox.queues.iter().for_each(|queue| self.refuse_all(queue));
         // Dropping a command closes its reply channel, which wakes the caller.
         drop(inbox.commands);
     }
-}
 
-pub(super) fn refuse_all(queue: &LogQueue) {
-    while let Some((batch, _)) = queue.take() {
-        let stopping = NotCommittedReason::Stopping;
-        batch.shared_outcome.settle(Outcome::NotCommitted(stopping));
+    pub(super) fn refuse_all(&self, queue: &LogQueue) {
+        while let Some((batch, _)) = queue.take() {
+            let stopping = NotCommittedReason::Stopping;
+            self.settle(queue, &batch, Outcome::NotCommitted(stopping));
+        }
     }
 }

@@ -27,6 +27,8 @@ pub enum JoinError {
 /// until it runs and is added with [`Change::AddMembers`] or [`Change::ReplaceMember`].
 ///
 /// It may have the name or address of a member that is down, in order to replace it.
+///
+/// If the future is dropped, the node may be registered without a directory. Call it again.
 pub async fn join(
     dir: &Path,
     client: &Client,

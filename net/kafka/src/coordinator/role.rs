@@ -201,7 +201,8 @@ impl Coordinator {
             (groups.borrow_mut().transactions).set_position(writer.end_offset);
             let trim_offset = writer.take_trim_offset(&groups.borrow());
             if let Some(offset) = trim_offset
-                && client.trim(LOG, offset).await.is_err()
+                // With a token, it could wait for the catalog.
+                && client.with_token(0).trim(LOG, offset).await.is_err()
             {
                 return Ok(());
             }

@@ -49,7 +49,7 @@ pub enum LeaseError {
     Catalog(#[from] CatalogError),
 }
 
-/// A held lease, which a background task renews at a third of its TTL. Dropping it releases it.
+/// A held lease, which the [client's runtime](super#runtime) renews at a third of its TTL. Dropping it releases it.
 #[derive(Debug)]
 #[must_use = "dropping a lease releases it"]
 pub struct Lease {
@@ -58,9 +58,8 @@ pub struct Lease {
     claim: u64,
     ttl: Duration,
     token: u64,
-    /// `None` once the cluster has said that the claim is gone.
+    /// `None` once the cluster has said that the claim is gone, or the client has closed.
     tenure: watch::Sender<Option<Tenure>>,
-    needs_release: bool,
 }
 
 /// Follows the holder of a lease. See [`Client::observe`].
@@ -69,12 +68,15 @@ pub struct Observer {
     client: Client,
     name: String,
     token: u64,
-    offset: u64,
+    /// The latest answer. A task keeps it current until this is dropped.
+    latest: Option<watch::Receiver<Observed>>,
 }
+
+type Observed = Result<Option<LeaseInfo>, CatalogError>;
 
 impl Client {
     /// Takes a lease if it is free, and keeps it alive. `holder` is only a label: two calls with the
-    /// same label still exclude each other.
+    /// same label still exclude each other. Dropping the future releases what it has taken.
     pub async fn acquire_lease(
         &self,
         name: &str,
@@ -82,8 +84,17 @@ impl Client {
         ttl: Duration,
     ) -> Result<Lease, LeaseError> {
         let mut lease = Lease::new(self, name, ttl);
-        lease.token = lease.claim(holder, false).await?.0.token;
-        Ok(lease)
+        let deadline = clock::now().after(nanos(self.shared().calls.timeout));
+        loop {
+            let token = lease.claim(holder, false).await?.0.token;
+            if lease.is_held() {
+                return lease.won(token);
+            }
+            if clock::now() > deadline {
+                let cause = "the catalog takes longer to answer than the lease's TTL";
+                return Err(CatalogError::Unavailable(cause.into()).into());
+            }
+        }
     }
 
     /// Waits, also through outages, until this candidate holds the lease. Candidates win in order of
@@ -99,8 +110,8 @@ impl Client {
             let (mut info, offset) = match lease.claim(holder, true).await {
                 Ok((info, offset)) => (Some(info), offset),
                 Err(
-                    error
-                    @ (LeaseError::Refused(_) | LeaseError::Catalog(CatalogError::Refused(_))),
+                    error @ (LeaseError::Refused(_)
+                    | LeaseError::Catalog(CatalogError::Refused(_) | CatalogError::Closed)),
                 ) => return Err(error),
                 Err(_) => {
                     self.require_same_cluster().await?;
@@ -109,13 +120,12 @@ impl Client {
             };
             while lease.is_held() {
                 if let Some(info) = info.filter(|info| info.claim == lease.claim) {
-                    lease.token = info.token;
-                    return Ok(lease);
+                    return lease.won(info.token);
                 }
                 let watched = self
                     .watch_lease(name, offset, Until::HeldBy(lease.claim))
                     .await;
-                if let Err(error @ CatalogError::Refused(_)) = watched {
+                if let Err(error @ (CatalogError::Refused(_) | CatalogError::Closed)) = watched {
                     return Err(error.into());
                 }
                 info = watched.ok().and_then(|(info, _)| info);
@@ -141,7 +151,7 @@ impl Client {
             client: self.clone(),
             name: name.to_owned(),
             token: u64::MAX,
-            offset: 0,
+            latest: None,
         }
     }
 
@@ -233,12 +243,31 @@ impl Client {
         offset: u64,
         until: Until,
     ) -> Result<(Option<LeaseInfo>, u64), CatalogError> {
-        self.query(Request::WatchLease {
+        let watched = self.query(Request::WatchLease {
             name: name.to_owned(),
             offset,
             until,
-        })
-        .await
+        });
+        self.shared().calls.unless_closed(watched).await?
+    }
+
+    /// Publishes each answer about a lease, until an error that waiting does not cure.
+    async fn follow_lease(&self, name: &str, latest: &watch::Sender<Observed>) {
+        let (mut token, mut offset) = (u64::MAX, 0);
+        while !matches!(
+            *latest.borrow(),
+            Err(CatalogError::Refused(_) | CatalogError::Closed)
+        ) {
+            let until = Until::TokenIsNot(std::mem::replace(&mut token, u64::MAX));
+            let observed = match self.watch_lease(name, offset, until).await {
+                Ok((info, at)) => {
+                    (token, offset) = (info.as_ref().map_or(0, |it| it.token), at);
+                    Ok(info)
+                }
+                Err(error) => self.require_same_cluster().await.and(Err(error)),
+            };
+            let _ = latest.send(observed);
+        }
     }
 }
 
@@ -267,27 +296,34 @@ impl Lease {
             ttl,
             token: 0,
             tenure: watch::Sender::new(None),
-            needs_release: false,
         }
     }
 
     /// Enters or renews the claim, and starts a new tenure.
     async fn claim(&mut self, holder: &str, queue: bool) -> Result<(LeaseInfo, u64), LeaseError> {
-        let tenure = Tenure::new(clock::now(), nanos(self.ttl));
-        self.needs_release = true;
-        let result = self
-            .client
-            .lease_command(
-                acquire(&self.name, self.claim, holder, self.ttl, queue),
-                hedge(self.ttl),
-            )
-            .await;
-        self.needs_release = !matches!(result, Err(LeaseError::Refused(_)));
-        if result.is_ok() {
-            self.tenure = watch::Sender::new(Some(tenure));
-            Keeper::add(self);
+        // A late answer about the previous tenure must not end this one.
+        self.tenure = watch::Sender::new(None);
+        let shared = self.client.shared();
+        let claimed = shared.calls.unless_closed(async {
+            Keeper::add(self).await;
+            let tenure = Tenure::new(clock::now(), nanos(self.ttl));
+            let command = acquire(&self.name, self.claim, holder, self.ttl, queue);
+            let result = self.client.lease_command(command, hedge(self.ttl)).await;
+            self.tenure.send_replace(result.is_ok().then_some(tenure));
+            result
+        });
+        let result = claimed.await?;
+        match result {
+            Err(LeaseError::Refused(_)) => drop(shared.keeper.remove(self.claim)),
+            _ => Keeper::schedule(shared, self.claim),
         }
         result
+    }
+
+    fn won(mut self, token: u64) -> Result<Self, LeaseError> {
+        self.token = token;
+        Keeper::win(&self)?;
+        Ok(self)
     }
 
     /// The fencing token. Every later holder gets a greater one.
@@ -331,41 +367,22 @@ impl Lease {
     }
 
     /// Gives the lease up, so that the next candidate need not wait for it to expire. It is no error
-    /// if it has already expired.
-    pub async fn release(mut self) -> Result<(), LeaseError> {
-        self.needs_release = false;
-        match self
-            .client
-            .lease_command(self.release_command(), hedge(self.ttl))
-            .await
-        {
+    /// if it has already expired. If the future is dropped, the release continues in the background.
+    pub async fn release(self) -> Result<(), LeaseError> {
+        let (name, owner) = (self.name.clone(), Owner::Claim(self.claim));
+        let command = Command::Release { name, owner };
+        let result = self.client.lease_command(command, hedge(self.ttl)).await;
+        self.client.shared().keeper.remove(self.claim);
+        match result {
             Ok(_) | Err(LeaseError::Refused(_)) => Ok(()),
             Err(error) => Err(error),
-        }
-    }
-
-    fn release_command(&self) -> Command {
-        Command::Release {
-            name: self.name.clone(),
-            owner: Owner::Claim(self.claim),
         }
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        Keeper::remove(self);
-        // Without a runtime, the lease expires instead.
-        if self.needs_release
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
-        {
-            let (client, command) = (self.client.clone(), self.release_command());
-            let releasing = client.shared().keeper.releasing.subscribe();
-            runtime.spawn(async move {
-                let _ = client.lease_command(command, HEDGE_MAX).await;
-                drop(releasing);
-            });
-        }
+        Keeper::release(self.client.shared(), self.claim);
     }
 }
 
@@ -373,14 +390,24 @@ impl Observer {
     /// The present holder on the first call; then waits for each change. `None` means that the lease
     /// is free. Short tenures may be skipped, but tokens never go back. Cancel safe.
     pub async fn next(&mut self) -> Result<Option<LeaseInfo>, LeaseError> {
+        let calls = &self.client.shared().calls;
         loop {
-            let until = Until::TokenIsNot(self.token);
-            let watched = (self.client.watch_lease(&self.name, self.offset, until)).await;
-            if watched.is_err() {
-                self.client.require_same_cluster().await?;
+            let latest = self.latest.get_or_insert_with(|| {
+                let (client, name) = (self.client.clone(), self.name.clone());
+                let (sender, latest) = watch::channel(Ok(None));
+                calls.runtime.spawn(async move {
+                    tokio::select! {
+                        () = client.follow_lease(&name, &sender) => {}
+                        () = sender.closed() => {}
+                    }
+                });
+                latest
+            });
+            if calls.unless_closed(latest.changed()).await?.is_err() {
+                self.latest = None;
+                continue;
             }
-            let (info, offset) = watched?;
-            self.offset = offset;
+            let info = latest.borrow_and_update().clone()?;
             let token = info.as_ref().map_or(0, |info| info.token);
             if std::mem::replace(&mut self.token, token) != token {
                 return Ok(info);

@@ -32,12 +32,16 @@ pub use self::read::{Reader, Tail};
 pub use self::record::Record;
 use super::admin::{Check, LogOptions};
 use super::queue::LogQueue;
-use super::{AppendError, CatalogError, Client, FetchError, Message, Pending, PendingBatch};
+use super::{
+    AppendError, Batch, CatalogError, Client, FetchError, Message, NotCommittedReason, Pending,
+    PendingBatch, ReadMode,
+};
 use crate::threading::lock;
 
 /// A handle to the log of one name, cheap to clone. See the [module](self) for an example.
 ///
-/// It shares its client's connections, settings and [fencing token](Client::with_token).
+/// It shares its client's connections, settings and [fencing token](Client::with_token). Every call can be
+/// [cancelled](super#cancellation).
 #[derive(Clone, Debug)]
 pub struct Log {
     client: Client,
@@ -125,7 +129,7 @@ impl Log {
     /// # }
     /// ```
     pub async fn enqueue(&self, record: impl Into<Record>) -> PendingAppend {
-        let mut messages = [record.into().into_message()];
+        let mut messages = [Message::from(record.into())];
         let mut queue = self.queue();
         if queue.is_none() {
             self.discover().await;
@@ -133,6 +137,46 @@ impl Log {
         }
         let first = self.client.enqueue_in(queue, &mut messages).await;
         PendingAppend(PendingBatch { first, count: 1 })
+    }
+
+    /// Appends all records of a [`Batch`] or none, and returns the offset of the first. If the future is
+    /// dropped, they may still be stored.
+    ///
+    /// # Errors
+    /// As for [`append`](Self::append), and [`AppendError::EndMismatch`] for a [condition](Batch::if_end).
+    pub async fn append_batch(&self, batch: Batch) -> Result<u64, AppendError> {
+        self.enqueue_batch(batch).await.await
+    }
+
+    /// Like [`enqueue`](Self::enqueue), for a batch.
+    pub async fn enqueue_batch(&self, batch: Batch) -> PendingAppend {
+        if self.queue().is_none() {
+            self.discover().await;
+        }
+        PendingAppend(self.client.enqueue_batch_in(self.queue(), batch).await)
+    }
+
+    /// Waits until every record that the client has queued for this log has its outcome. Cancel safe.
+    ///
+    /// # Errors
+    /// The first failure of the client's appends to this log since the previous flush. Only one flush reports it,
+    /// so tasks that share a log should await their own appends. A log that is created again starts afresh.
+    pub async fn flush(&self) -> Result<(), AppendError> {
+        self.discover().await;
+        let unknown = AppendError::NotCommitted(NotCommittedReason::UnknownLog);
+        let queue = self.queue().ok_or(unknown)?;
+        self.client.shared().flush(&queue).await
+    }
+
+    /// Locks out the writers with a lower token, and returns a handle whose appends and trims carry this one.
+    /// A new leader calls it before it reads the log. If the future is dropped, the token may still be raised.
+    ///
+    /// # Errors
+    /// [`AppendError::StaleToken`] if the log's token is higher. The call can be repeated after any error.
+    pub async fn fence(&self, token: u64) -> Result<Self, AppendError> {
+        self.discover().await;
+        self.client.fence(&self.name, token).await?;
+        Ok(self.client.with_token(token).log(&self.name))
     }
 
     /// Like [`Client::enqueue_message`], without looking up the name.
@@ -164,7 +208,24 @@ impl Log {
 
     /// Follows the log from an offset on. To get only new records, pass [`end_offset`](Self::end_offset).
     pub fn tail(&self, from: u64) -> Tail {
-        Tail::new(self.clone(), from)
+        Tail::new(self.clone(), from, ReadMode::Committed)
+    }
+
+    /// Like [`tail`](Self::tail), but reads the replica of the client's [own node](crate::Node::client_builder),
+    /// or else any replica. It returns only committed records, but can lag without bound.
+    ///
+    /// For a read barrier, get the [`end_offset`](Self::end_offset), and wait until the tail has reached it.
+    pub fn tail_local(&self, from: u64) -> Tail {
+        Tail::new(self.clone(), from, ReadMode::AnyReplica)
+    }
+
+    /// The lowest offset that can be read.
+    ///
+    /// # Errors
+    /// See [`FetchError`]. Retries until the request timeout.
+    pub async fn start_offset(&self) -> Result<u64, FetchError> {
+        self.discover().await;
+        self.client.start_offset(&self.name).await
     }
 
     /// The offset after the last record. Includes every append acknowledged before this call.
@@ -176,7 +237,8 @@ impl Log {
         self.client.end_offset(&self.name).await
     }
 
-    /// Discards the records before an offset, and returns the log's start offset. Idempotent.
+    /// Discards the records before an offset, and returns the log's start offset. Idempotent. It carries the
+    /// handle's [fencing token](Self::fence), if there is one. If the future is dropped, it may still take effect.
     ///
     /// # Errors
     /// As for [`Client::trim`].

@@ -1,31 +1,45 @@
 //! Reads a range of a [`Log`], or follows it.
 
 use std::collections::VecDeque;
+use std::fmt;
+use std::future::poll_fn;
 use std::ops::Bound;
+use std::pin::Pin;
+use std::sync::Mutex;
+use std::task::{Context, Poll, ready};
 
+use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use ringwood_core::client::Isolation;
 
 use super::{Log, Record};
-use crate::client::{self, Cursor, FetchError, Start, StoredMessage};
+use crate::client::{FetchError, ReadMode, Start, StoredMessage};
+use crate::threading::lock;
+
+/// The result of one read, and the offset of the next.
+type Fetch = (Result<Vec<StoredMessage>, FetchError>, u64);
 
 /// Follows a log, across leader changes and outages. See [`Log::tail`].
+///
+/// It is also a [`Stream`], which ends after its first error.
 #[derive(Debug)]
 #[must_use = "nothing is read until `next` is called"]
-pub struct Tail {
-    log: Log,
-    records: client::Tail,
-}
+pub struct Tail(Reader);
 
 impl Tail {
-    pub(super) fn new(log: Log, from: u64) -> Self {
-        let records = log.client.tail(&log.name, from).committed_only();
-        Self { log, records }
+    pub(super) fn new(log: Log, from: u64, mode: ReadMode) -> Self {
+        let mut cursor = log.client.cursor(&log.name, from, Isolation::Committed);
+        cursor.mode = mode;
+        let fetches = stream::unfold((log, cursor), |(log, mut cursor)| async move {
+            log.discover().await;
+            Some(((cursor.follow().await, cursor.offset()), (log, cursor)))
+        });
+        Self(Reader::new(from, fetches.boxed()))
     }
 
     /// The offset from which a new tail would continue this one.
     #[must_use]
     pub fn offset(&self) -> u64 {
-        self.records.offset()
+        self.0.offset()
     }
 
     /// Waits for the next record, however long the cluster is unavailable. Cancel safe.
@@ -34,22 +48,49 @@ impl Tail {
     /// An unknown log, a missing grant, an offset that is trimmed or past the end, corruption, a log that has
     /// gone backwards, or a closed client. The position is unchanged, so the call can be repeated.
     pub async fn next(&mut self) -> Result<Record, FetchError> {
-        if !self.records.has_fetched() {
-            self.log.discover().await;
-        }
-        self.records.next_message().await.map(Record::from_stored)
+        Ok(self.0.next().await?.expect("a tail has no end"))
+    }
+
+    /// Waits for a record, and returns all that have arrived with it. Cancel safe.
+    ///
+    /// # Errors
+    /// As for [`next`](Self::next).
+    pub async fn next_batch(&mut self) -> Result<Vec<Record>, FetchError> {
+        Ok(self.0.next_batch().await?.expect("a tail has no end"))
+    }
+}
+
+impl Stream for Tail {
+    type Item = Result<Record, FetchError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next_unpin(cx)
     }
 }
 
 /// Reads a range of a log, one fetch at a time. See [`Log::read`].
-#[derive(Debug)]
+///
+/// It is also a [`Stream`], which ends after its first error.
 #[must_use = "nothing is read until `next` is called"]
 pub struct Reader {
-    cursor: Cursor,
+    /// The lock only makes it `Sync`.
+    fetches: Mutex<BoxStream<'static, Fetch>>,
     fetched: VecDeque<StoredMessage>,
+    /// Where the next fetch starts.
+    from: u64,
+    has_stream_failed: bool,
 }
 
 impl Reader {
+    fn new(from: u64, fetches: BoxStream<'static, Fetch>) -> Self {
+        Self {
+            fetches: Mutex::new(fetches),
+            fetched: VecDeque::new(),
+            from,
+            has_stream_failed: false,
+        }
+    }
+
     pub(super) async fn open(
         log: Log,
         (start, end): (Bound<u64>, Bound<u64>),
@@ -62,20 +103,32 @@ impl Reader {
         log.discover().await;
         let opened = (log.client).open_cursor(&log.name, start, Isolation::Committed);
         let (cursor, _) = opened.await?;
-        Ok(Self {
-            cursor: match end {
-                Bound::Included(offset) => cursor.ending_at(offset.saturating_add(1)),
-                Bound::Excluded(offset) => cursor.ending_at(offset),
-                Bound::Unbounded => cursor,
-            },
-            fetched: VecDeque::new(),
-        })
+        let cursor = match end {
+            Bound::Included(offset) => cursor.ending_at(offset.saturating_add(1)),
+            Bound::Excluded(offset) => cursor.ending_at(offset),
+            Bound::Unbounded => cursor,
+        };
+        let from = cursor.offset();
+        let fetches = stream::unfold(cursor, |mut cursor| async move {
+            Some(((cursor.read().await.transpose()?, cursor.offset()), cursor))
+        });
+        Ok(Self::new(from, fetches.fuse().boxed()))
+    }
+
+    /// Fetches until there is a record, or the range has ended.
+    fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), FetchError>> {
+        while self.fetched.is_empty()
+            && let Some((records, from)) = ready!(lock(&self.fetches).poll_next_unpin(cx))
+        {
+            (self.fetched, self.from) = (records?.into(), from);
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// The offset from which a [`Log::tail`] would continue this reader.
     #[must_use]
     pub fn offset(&self) -> u64 {
-        (self.fetched.front()).map_or(self.cursor.offset(), |it| it.offset)
+        (self.fetched.front()).map_or(self.from, |it| it.offset)
     }
 
     /// The next record, or `None` at the end of the range. Cancel safe.
@@ -84,12 +137,18 @@ impl Reader {
     /// As for [`Tail::next`], and also if the log is unavailable for the request timeout. The position is
     /// unchanged, so the call can be repeated.
     pub async fn next(&mut self) -> Result<Option<Record>, FetchError> {
-        while self.fetched.is_empty()
-            && let Some(records) = self.cursor.read().await?
-        {
-            self.fetched = records.into();
-        }
+        poll_fn(|cx| self.poll_fill(cx)).await?;
         Ok(self.fetched.pop_front().map(Record::from_stored))
+    }
+
+    /// The next records, at least one, or `None` at the end of the range. Cancel safe.
+    ///
+    /// # Errors
+    /// As for [`next`](Self::next).
+    pub async fn next_batch(&mut self) -> Result<Option<Vec<Record>>, FetchError> {
+        poll_fn(|cx| self.poll_fill(cx)).await?;
+        let records = Vec::from_iter(self.fetched.drain(..).map(Record::from_stored));
+        Ok((!records.is_empty()).then_some(records))
     }
 
     /// All remaining records, in memory.
@@ -102,5 +161,23 @@ impl Reader {
             records.push(record);
         }
         Ok(records)
+    }
+}
+
+impl Stream for Reader {
+    type Item = Result<Record, FetchError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_stream_failed {
+            return Poll::Ready(None);
+        }
+        ready!(self.poll_fill(cx)).inspect_err(|_| self.has_stream_failed = true)?;
+        Poll::Ready(self.fetched.pop_front().map(Record::from_stored).map(Ok))
+    }
+}
+
+impl fmt::Debug for Reader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Reader").field(&self.offset()).finish()
     }
 }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::client::{Message, StoredMessage};
 
 /// A record to append, or one that was read. It converts from a `String`, a `Vec<u8>` or a literal.
+/// It owns its bytes, so pass other borrowed text as `text.to_owned()`.
 ///
 /// A record that was read keeps its whole fetch response in memory, so copy the bytes that you hold for long.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -82,11 +83,13 @@ impl Record {
             timestamp: message.timestamp,
         }
     }
+}
 
-    pub(super) fn into_message(self) -> Message {
-        let mut message = Message::default();
-        (message.key, message.value) = (self.key, self.value);
-        (message.headers, message.timestamp) = (self.headers, self.timestamp);
+impl From<Record> for Message {
+    fn from(record: Record) -> Self {
+        let mut message = Self::default();
+        (message.key, message.value) = (record.key, record.value);
+        (message.headers, message.timestamp) = (record.headers, record.timestamp);
         message
     }
 }

@@ -8,7 +8,6 @@ use ringwood_core::client::{FetchedBlocks, Fragments, Isolation};
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::FETCH_SIZE_MAX;
 use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
 
 use super::page::await_archive;
 use super::{Page, ReadRequest};
@@ -36,11 +35,11 @@ impl Client {
     /// Adds the body to a page that [lacks one](Page::fragments).
     pub async fn complete(&self, mut page: Page) -> Result<Page, FetchError> {
         while let Some(fragments) = page.fragments() {
-            // A task frees its permits also if the caller stops polling. It ends when the set is dropped.
-            let (client, log, mode, mut task) = (self.clone(), page.log, page.mode, JoinSet::new());
+            // A task frees its permits also if the caller stops polling.
+            let (client, log, mode) = (self.clone(), page.log, page.mode);
             let fails_fast = page.origin.as_ref().is_some_and(|it| it.1.fails_fast);
-            task.spawn(async move { client.join(log, fragments, mode, fails_fast).await });
-            let joined = task.join_next().await.and_then(Result::ok);
+            let join = async move { client.join(log, fragments, mode, fails_fast).await };
+            let joined = self.shared().calls.in_task(join).await;
             match (joined.ok_or(FetchError::Closed)?, page.origin.take()) {
                 // Compaction may have moved the record to the kept log meanwhile.
                 (Err(FetchError::Trimmed { .. }), Some(origin)) => {

@@ -32,6 +32,7 @@ pub struct Cursor {
     /// Fixed once known: a log that is deleted and created again is another log.
     id: Option<GroupId>,
     pub(super) isolation: Isolation,
+    pub(in crate::client) mode: ReadMode,
     pub(super) range: Range,
     /// Offset of the next record to be fetched.
     from: u64,
@@ -69,6 +70,7 @@ impl Client {
             log: log.to_owned(),
             id: self.group(log),
             isolation,
+            mode: ReadMode::Committed,
             range: Range::empty(from),
             from,
             end_offset: 0,
@@ -96,6 +98,10 @@ impl Cursor {
         self.id.ok_or(FetchError::UnknownLog)
     }
 
+    fn is_local(&self) -> bool {
+        self.mode == ReadMode::AnyReplica
+    }
+
     pub(super) fn is_reading_ahead(&self) -> bool {
         self.pending.is_some()
     }
@@ -110,7 +116,13 @@ impl Cursor {
     pub async fn follow<T: Decode>(&mut self) -> Result<Vec<T>, FetchError> {
         loop {
             let error = match self.step().await {
-                Ok(records) if records.is_empty() => continue,
+                Ok(records) if records.is_empty() => {
+                    // The replica is behind this cursor.
+                    if self.is_local() && matches!(self.step, Step::ConfirmEnd) {
+                        tokio::time::sleep(RETRY).await;
+                    }
+                    continue;
+                }
                 Ok(records) => return Ok(records),
                 Err(error) => error,
             };
@@ -177,6 +189,9 @@ impl Cursor {
                 Some(false) | None => self.step = Step::Verify(Box::new(page)),
             },
             (Step::Start | Step::Follow, Err(BeyondEnd { .. })) => self.step = Step::ConfirmEnd,
+            (Step::Verify(_), Err(BeyondEnd { .. })) if self.is_local() => {
+                self.step = Step::ConfirmEnd
+            }
             (Step::Anchor, Ok(page)) => self.last_block = first_block(&page).unwrap_or(None),
             (Step::Anchor, Err(_)) | (Step::ConfirmEnd, Ok(_)) => {}
             (Step::Verify(page), Ok(again)) => {
@@ -244,24 +259,24 @@ impl Cursor {
             from: self.from,
             size_max: FETCH_SIZE_MAX,
             wait,
-            mode: ReadMode::Committed,
+            mode: self.mode,
             isolation: self.isolation,
         };
         let read = |wait| PendingPage::new(client.read_page(&self.log, id, records(wait)));
-        let check = |from| PendingPage::new(client.read_stored(id, ReadRequest::new(from, 1)));
+        let check = |request| PendingPage::new(client.read_stored(id, request));
         self.pending = Some(match self.step {
             Step::Start => read(Duration::ZERO),
             Step::Follow => read(WAIT),
-            // A reader of local records does not wait for the archive.
-            _ if self.is_optional() => {
-                let request = ReadRequest {
-                    fails_fast: true,
-                    ..ReadRequest::new(self.from - 1, 1)
-                };
-                PendingPage::new(client.read_stored(id, request))
+            Step::Anchor | Step::Verify(_) => {
+                let mut request = ReadRequest::new(self.from - 1, 1);
+                // A reader of records on the disks does not wait for the archive.
+                request.fails_fast = self.is_optional();
+                if self.is_local() {
+                    request.mode = self.mode;
+                }
+                check(request)
             }
-            Step::Anchor | Step::Verify(_) => check(self.from - 1),
-            Step::ConfirmEnd => check(PAST_END),
+            Step::ConfirmEnd => check(ReadRequest::new(PAST_END, 1)),
         });
         Ok(())
     }

@@ -16,7 +16,6 @@ use ringwood_core::compaction::Records;
 use ringwood_core::id::{GroupId, Offset};
 use ringwood_core::log::block::Block;
 use ringwood_core::log::transactions::{Marker, Stability};
-use tokio::sync::oneshot;
 
 use super::{Bounds, Record};
 use crate::client::queue::Command;
@@ -168,8 +167,7 @@ impl Client {
     ) -> impl Future<Output = Result<FetchedBlocks, FetchError>> + Send + use<> {
         #[cfg(test)]
         super::tests::count(|it| it.requests += 1);
-        let (answer, result) = oneshot::channel();
-        self.shared().command(Command::Fetch {
+        let asked = self.shared().ask(Some(log), |answer| Command::Fetch {
             group: log,
             request: FetchRequest {
                 from: Offset(request.from),
@@ -181,7 +179,7 @@ impl Client {
             fails_fast: request.fails_fast,
             answer,
         });
-        async move { Ok(result.await.map_err(|_| FetchError::Closed)??) }
+        async move { Ok(asked.await.ok_or(FetchError::Closed)??) }
     }
 
     /// Sends a request to one log at once. It ignores kept logs, hides no aborted records, and reads no fragments.

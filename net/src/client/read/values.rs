@@ -9,7 +9,7 @@ use ringwood_core::client::Isolation;
 use super::{Bounds, Cursor, Decode, Page, ReadRequest};
 use crate::client::{Client, FetchError, ReadMode, StoredMessage};
 
-/// A value from [`Client::fetch`] or [`Client::tail`]. A [`log::Record`](crate::client::log::Record) also has
+/// Lower level: a value from [`Client::fetch`] or [`Client::tail`]. A [`log::Record`](crate::client::log::Record) also has
 /// the key and the headers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
@@ -19,7 +19,7 @@ pub struct Record {
     pub bytes: Bytes,
 }
 
-/// The result of [`Client::fetch`].
+/// Lower level: the result of [`Client::fetch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetched {
     /// Records from the requested offset on. Empty if the wait expired at the end of the log.
@@ -30,7 +30,7 @@ pub struct Fetched {
     pub first_offset: u64,
 }
 
-/// The result of [`Client::fetch_messages`].
+/// Lower level: the result of [`Client::fetch_messages`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Messages {
@@ -125,7 +125,7 @@ impl Client {
     }
 }
 
-/// Reads a log's records in order as they are committed, across leader changes.
+/// Lower level: follows a log's values, across leader changes. Most programs use [`Log::tail`](crate::Log::tail).
 #[derive(Debug)]
 pub struct Tail {
     cursor: Cursor,
@@ -154,21 +154,12 @@ impl Tail {
     /// An unknown log, an offset out of range, corruption, a log that has gone backwards, another
     /// cluster, or a closed client. The position is unchanged, so the call can be repeated.
     pub async fn next(&mut self) -> Result<Record, FetchError> {
-        self.next_message().await.map(Record::from_message)
-    }
-
-    pub(in crate::client) async fn next_message(&mut self) -> Result<StoredMessage, FetchError> {
         loop {
             if let Some(stored) = self.fetched.pop_front() {
-                return Ok(stored);
+                return Ok(Record::from_message(stored));
             }
             self.fetched = self.cursor.follow().await?.into();
         }
-    }
-
-    /// Whether the next record needs no request.
-    pub(in crate::client) fn has_fetched(&self) -> bool {
-        !self.fetched.is_empty()
     }
 
     /// Waits for the next non-empty batch of records. Cancel safe.
@@ -188,7 +179,7 @@ impl Tail {
     }
 
     async fn next_decoded<T: Decode>(&mut self) -> Result<Vec<T>, FetchError> {
-        match self.has_fetched() {
+        match !self.fetched.is_empty() {
             true => Ok(self.fetched.drain(..).map(T::from_message).collect()),
             false => self.cursor.follow().await,
         }

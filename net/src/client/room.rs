@@ -1,0 +1,67 @@
+//! Divides a client's queue among its logs, so that stalled logs cannot take all of it.
+//!
+//! Any log may fill the queue up to its limit. Beyond that lies a reserve of the same size, for the logs that
+//! hold no more than an equal share of what is free.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use tokio::sync::Notify;
+
+/// In its methods, `own` is what the log holds apart from the `cost` in question. All sizes are bytes.
+#[derive(Debug, Default)]
+pub(super) struct Room {
+    pub(super) limit: usize,
+    used: AtomicUsize,
+    /// The logs that hold any.
+    log_count: AtomicUsize,
+    /// Notified when the reserve is no longer full. Until it is, a log waits only for its own records.
+    pub(super) freed: Notify,
+}
+
+impl Room {
+    pub(super) fn new(limit: usize) -> Self {
+        Self {
+            limit,
+            ..Self::default()
+        }
+    }
+
+    /// Threads that ask at the same time can each exceed the bounds by one submission.
+    pub(super) fn admits(&self, own: usize, cost: usize) -> bool {
+        let used = self.used.load(Relaxed);
+        used + cost <= self.limit
+            || own + cost <= self.limit
+                && used + own * self.log_count.load(Relaxed) < 2 * self.limit
+    }
+
+    pub(super) fn take(&self, own: usize, cost: usize) {
+        self.used.fetch_add(cost, Relaxed);
+        if own == 0 {
+            self.log_count.fetch_add(1, Relaxed);
+        }
+    }
+
+    pub(super) fn free(&self, own: usize, cost: usize) {
+        if own == 0 {
+            self.log_count.fetch_sub(1, Relaxed);
+        }
+        if self.used.fetch_sub(cost, Relaxed) >= 2 * self.limit {
+            self.freed.notify_waiters();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn logs_that_stall_one_after_another_leave_room_within_twice_the_limit() {
+        let room = super::Room::new(8 << 20);
+        let fill = |_| {
+            let fitting = (0..).step_by(1024).take_while(|it| room.admits(*it, 1024));
+            fitting.map(|own| room.take(own, 1024)).count()
+        };
+        let kibibytes = Vec::from_iter((0..1000).map(fill));
+        assert!(kibibytes[0] == 8192 && kibibytes[1] > 2048 && kibibytes[150] > 0);
+        assert_eq!(kibibytes.iter().sum::<usize>(), 2 * 8192);
+    }
+}
