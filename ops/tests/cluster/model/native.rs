@@ -252,6 +252,8 @@ pub(super) fn hold_leases(world: &World, _: Rng) {
                     Ok(_) => assert_eq!(token, 1, "token {last} is accepted after token {token}"),
                     Err(error) => return Err(error.to_string()),
                 }
+                let stale = client.with_token(last);
+                assert!(last == 0 || stale.trim("fenced", 0).await.is_err());
                 last = token;
                 world.count(Count::Tokens);
                 // Otherwise it expires.
