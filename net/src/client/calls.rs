@@ -397,3 +397,16 @@ impl Calls {
         }
     }
 }
+
+#[cfg(test)]
+#[tokio::test]
+async fn thousands_of_long_polls_get_enough_connections() {
+    let dir = ringwood_testing::tempdir();
+    let cluster = ringwood_testing::embed(dir.path(), Default::default());
+    let builder = super::Client::builder().endpoints(cluster.endpoints());
+    let (client, address) = (builder.connect().await.unwrap(), &cluster.endpoints()[0]);
+    let calls = &client.shared().calls;
+    let polls = (0..2500).map(|_| calls.channel(address, true));
+    let polls = futures_util::future::try_join_all(polls).await.unwrap();
+    assert_eq!(polls.iter().filter(|it| it.has_room()).count(), 500);
+}

@@ -83,3 +83,12 @@ pub(super) fn lock_file(fd: &OwnedFd, path: &Path) -> Result<(), DiskError> {
         }
     }
 }
+
+#[test]
+fn a_childs_copy_of_the_descriptor_does_not_keep_the_lock() {
+    let dir = tempfile::tempdir().unwrap();
+    let fd = std::fs::File::open(&dir).unwrap().into();
+    let take = || lock(&fd, dir.path(), Owner::of(&fd));
+    let _copy = take().unwrap().0.try_clone().unwrap();
+    assert!(take().is_ok());
+}

@@ -2,14 +2,15 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::{FutureExt, StreamExt};
 use ringwood_net::client::admin::{Check, LogOptions};
 use ringwood_net::client::{AppendError, CatalogError, FetchError, NotCommittedReason};
-use ringwood_net::{Client, Cluster, ClusterOptions, Log, Record};
+use ringwood_net::{Batch, Client, Cluster, ClusterOptions, Log, Record};
 use ringwood_testing::{HANG_TIMEOUT, embed, tempdir};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-fn start() -> (Cluster, TempDir) {
+pub(crate) fn start() -> (Cluster, TempDir) {
     let dir = tempdir();
     let options = ClusterOptions {
         node_count: 1,
@@ -140,4 +141,39 @@ async fn an_error_says_whether_the_record_may_be_stored() {
     let mut reader = log.read(..).await.unwrap();
     cluster.stop().unwrap();
     assert!(reader.next().await.unwrap_err().is_retryable());
+}
+
+#[tokio::test]
+async fn a_log_has_batches_fenced_trims_a_flush_and_streams() {
+    let (cluster, _dir) = start();
+    let client = cluster.connect().await.unwrap();
+    for (name, compacts) in [("plain", false), ("compacted", true)] {
+        let (log, options) = (client.log(name), LogOptions::default().compact(compacts));
+        log.create_if_missing_with(options).await.unwrap();
+        let (old, new) = (log.fence(1).await.unwrap(), log.fence(2).await.unwrap());
+        let batch = Batch::new(["a", "b", "c"].map(|it| Record::new(it).with_key(it))).if_end(0);
+        let stored = new.enqueue_batch(batch.clone()).await;
+        assert_eq!(log.flush().await, Ok(()));
+        assert_eq!(stored.now_or_never(), Some(Ok(0)));
+        drop(new.enqueue_batch(batch).await);
+        let mismatch = AppendError::EndMismatch { end_offset: 3 };
+        assert_eq!(log.flush().await, Err(mismatch));
+        assert_eq!(old.trim(2).await, Err(FetchError::StaleToken));
+        assert_eq!(new.trim(1).await, Ok(1));
+        assert_eq!(log.start_offset().await, Ok(1));
+        assert_eq!(log.tail(1).next_batch().await.unwrap().len(), 2);
+        assert_eq!(log.read(..).await.unwrap().count().await, 2);
+        assert_eq!(log.tail(0).count().await, 1, "an error ends the stream");
+    }
+}
+
+#[tokio::test]
+async fn a_log_with_a_full_queue_does_not_hold_up_another() {
+    let (cluster, _dir) = start();
+    let client = cluster.connect().await.unwrap();
+    client.log("b").create_if_missing().await.unwrap();
+    // The client's task does not run meanwhile, so no record gets its outcome.
+    let enqueue = |log| client.enqueue(log, vec![0; 100_000]).now_or_never();
+    while enqueue("a").is_some() {}
+    assert_eq!(enqueue("b").unwrap().await.offset(), Some(0));
 }

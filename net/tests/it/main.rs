@@ -3,11 +3,12 @@
 mod connections;
 mod directories;
 mod embedding;
+mod handles;
 mod local;
 mod log_handle;
-mod partition;
 mod repair;
 mod slow_links;
 mod smoke;
 mod tails;
 mod trim;
+mod work_queue;

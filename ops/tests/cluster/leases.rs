@@ -3,9 +3,6 @@
 #[path = "../../../net/examples/cron.rs"]
 #[allow(dead_code, reason = "its main is not called")]
 mod cron;
-#[path = "../../../net/examples/fenced_owner.rs"]
-#[allow(dead_code, reason = "its main is not called")]
-mod fenced_owner;
 
 use std::io::{BufReader, Write};
 use std::os::fd::OwnedFd;
@@ -13,7 +10,6 @@ use std::os::unix::net::UnixStream;
 use std::process::{ChildStdout, Stdio};
 use std::time::{Duration, Instant};
 
-use ringwood_net::client::AppendError;
 use ringwood_net::client::lease::{LeaseError, LeaseRefusal, Owner};
 use ringwood_testing::{Fleet, Served, eventually, next_line, pid_of};
 use rustix::process::{Pid, Signal, kill_process};
@@ -227,16 +223,8 @@ async fn a_guard_renews_its_lease_and_a_lagging_node_catches_up_from_a_snapshot(
 }
 
 #[tokio::test]
-async fn the_examples_run_on_one_host_at_a_time_and_fence_a_frozen_owner() {
+async fn the_cron_example_runs_on_one_host_at_a_time() {
     let fleet = Fleet::start(1, "--logs a");
-    let (refusal, count) = fenced_owner::run(fleet.endpoints().remove(0))
-        .await
-        .unwrap();
-    assert!(
-        matches!(refusal, Some(AppendError::StaleToken { current: 2.. })),
-        "{refusal:?}"
-    );
-    assert_eq!(count, 2);
     let runs = cron::run(fleet.client().await).await.unwrap();
     assert!(
         runs.chunk_by(|one, next| one.value == next.value)
