@@ -29,14 +29,14 @@ impl Service {
     ) {
         while let Some((location, path, size, reply)) = searches.recv().await {
             let it = Rc::clone(self);
-            tokio::task::spawn_local(
-                async move { reply.send(it.search(&location, &path, size).await) },
-            );
+            tokio::task::spawn_local(async move {
+                reply.send(it.look_up(&location, &path, size).await)
+            });
         }
     }
 
     /// A store that is not mounted, or is known to be an old copy, gives no answer.
-    async fn search(&self, location: &str, path: &str, size: u64) -> Option<bool> {
+    async fn look_up(&self, location: &str, path: &str, size: u64) -> Option<bool> {
         let folder = self
             .folder()
             .await

@@ -14,7 +14,7 @@ use ringwood_core::catalog::request::Stamp;
 use ringwood_core::catalog::{Catalog, Disk, Expiries, Obstacle, Operation, Overview, Plan};
 use ringwood_core::lease::{Answer, LeaseInfo};
 use ringwood_core::shard::observe::{Election, LogSize, Timings};
-use ringwood_core::topology::{Claim, Level, ReplicaSummary};
+use ringwood_core::topology::{Level, ReplicaSummary};
 use serde::de::IgnoredAny;
 
 /// A decoded reply of any type.
@@ -50,7 +50,7 @@ replies! {
     (),
     u64,
     Option<u64>,
-    Option<(Claim, bool)>,
+    Option<std::time::Duration>,
     IgnoredAny,
     serde_json::Value,
     BTreeMap<String, u64>,
