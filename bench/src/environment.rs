@@ -135,8 +135,8 @@ impl MachineTime {
 /// This process's command line, quoted for a shell.
 #[must_use]
 pub fn command_line() -> String {
-    let arguments = std::env::args().skip(1);
-    let words = arguments.map(|argument| quote(&argument));
+    let arguments = std::env::args_os().skip(1);
+    let words = arguments.map(|argument| quote(&argument.to_string_lossy()));
     ["ringwood".to_owned()]
         .into_iter()
         .chain(words)

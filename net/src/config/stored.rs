@@ -1,7 +1,6 @@
 //! The identity file and the catalog together: what a directory says about its cluster.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -150,7 +149,7 @@ pub(crate) fn raise_format(dir: &Path, level: Level) -> Result<Level, ConfigErro
             path: dir.join(name),
             error,
         };
-        let text = fs::read_to_string(dir.join(name)).map_err(io)?;
+        let text = crate::text::read(&dir.join(name)).map_err(io)?;
         let found = Identity::check(&dir.join(name), text.clone().into_bytes())?.format;
         while format_for(marked) > found.max(format) {
             marked.0 -= 1;

@@ -25,7 +25,7 @@ pub(super) struct Learned {
 
 impl Learned {
     pub(super) fn load(dir: PathBuf, notices: Notices) -> io::Result<Self> {
-        let text = std::fs::read_to_string(dir.join(ADDRESSES_FILE)).unwrap_or_default();
+        let text = crate::text::read(&dir.join(ADDRESSES_FILE)).unwrap_or_default();
         let (writes, requested) = bounded::<String>(1);
         std::thread::Builder::new()
             .name("gossip file".into())

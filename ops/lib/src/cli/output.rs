@@ -140,9 +140,9 @@ pub fn message(text: impl std::fmt::Display) {
 
 /// The program name as invoked, so that suggested commands can be pasted.
 pub fn program() -> String {
-    std::env::args()
+    std::env::args_os()
         .next()
-        .unwrap_or_else(|| "ringwood".to_string())
+        .map_or("ringwood".into(), |it| it.to_string_lossy().into())
 }
 
 /// An empty table without borders.

@@ -88,7 +88,7 @@ pub fn choice_path() -> PathBuf {
 
 /// The profile of `profile use`.
 pub fn chosen() -> Option<String> {
-    let name = std::fs::read_to_string(choice_path()).ok()?;
+    let name = ringwood_net::text::read(&choice_path()).ok()?;
     Some(name.trim().to_owned()).filter(|it| !it.is_empty())
 }
 

@@ -11,8 +11,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
 };
-use ringwood_net::clock;
 use ringwood_net::security::{NODE_UNIT, Tls, pem};
+use ringwood_net::{clock, text};
 use time::OffsetDateTime;
 
 use crate::cli::exit::{Exit, Failure};
@@ -197,8 +197,12 @@ impl Authority<'_> {
     /// Adds the certificates in these files to [`ISSUED_FILE`], unless it has them.
     fn record(&self, files: &[&Path]) -> Result<(), Failure> {
         let path = self.0.join(ISSUED_FILE);
-        let known = fs::read_to_string(&path).unwrap_or_default();
-        let texts = files.iter().flat_map(fs::read_to_string);
+        let known = text::read(&path).unwrap_or_default();
+        // What is appended is UTF-8.
+        if !known.is_empty() && fs::read(&path).is_ok_and(|it| text::Wide::detect(&it).is_some()) {
+            publish(&stage(&path, &known, false)?)?;
+        }
+        let texts = files.iter().flat_map(|it| text::read(it));
         let is_new = |it: &String| {
             pem::certificates(it.as_bytes()).is_ok()
                 && !it.contains("PRIVATE KEY")

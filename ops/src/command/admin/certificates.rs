@@ -69,7 +69,7 @@ fn issued(given: Option<&Path>) -> Result<BTreeMap<CertificateId, Row>, Failure>
         }
     };
     // One by one, so that a torn write hides no other certificate.
-    let text = std::fs::read_to_string(dir.join(ISSUED_FILE)).unwrap_or_default();
+    let text = ringwood_net::text::read(&dir.join(ISSUED_FILE)).unwrap_or_default();
     let recorded = text.split("-----BEGIN").filter_map(|it| {
         let chain = pem::certificates(format!("-----BEGIN{it}").as_bytes()).ok()?;
         Some((holder(&chain[0]).ok()?, None))
