@@ -190,8 +190,8 @@ impl Fleet {
 
     pub fn serve(&mut self, name: &str, args: &str) {
         skip_journal_fill(&self.dir(name));
-        let served =
-            start_captured(&mut self.command(&format!("serve {name} --spin never {args}")));
+        let spin = ["--spin never", ""][usize::from(args.contains("--spin"))];
+        let served = start_captured(&mut self.command(&format!("serve {name} {spin} {args}")));
         self.running.insert(name.into(), served);
     }
 
