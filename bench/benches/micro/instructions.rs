@@ -87,7 +87,17 @@ pub(crate) fn check_allocations() {
     }
 }
 
+/// Valgrind 3.19 unmaps the vDSO, but `prctl` still gives its address to rustix, which then crashes. If that call
+/// fails, rustix reads `/proc/self/auxv`, which Valgrind corrects.
+fn deny_prctl() {
+    let rules = br#"{"main": {"filter": [{"syscall": "prctl"}], "match_action": {"errno": 22}, "mismatch_action": "allow"}}"#;
+    let architecture = std::env::consts::ARCH.try_into().expect("a known CPU");
+    let filters = seccompiler::compile_from_json(&rules[..], architecture).expect("valid rules");
+    seccompiler::apply_filter(&filters["main"]).expect("the kernel has seccomp");
+}
+
 fn report() {
+    deny_prctl();
     for (number, load) in LOADS.iter().enumerate() {
         for (role, node) in [("leader", LEADER), ("follower", FOLLOWER)] {
             let args = format!("counted {number} {node}");
