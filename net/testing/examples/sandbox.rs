@@ -1,7 +1,8 @@
 //! Runs a command under a seccomp filter, as a container runtime would. Used by the tests.
 //!
 //! `sandbox no-io-uring COMMAND...` denies io_uring, like Docker's default profile.
-//! `sandbox PROFILE.json COMMAND...` applies an allow list in Docker's format.
+//! `sandbox PROFILE.json COMMAND...` applies an allow list in Docker's format. Any other call kills the
+//! process, because an error could go unnoticed.
 
 use std::error::Error;
 use std::os::unix::process::CommandExt;
@@ -22,7 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         compile(&calls, &json!({ "errno": EPERM }), &json!("allow"))?
     } else {
         let profile: Value = serde_json::from_slice(&std::fs::read(profile)?)?;
-        let denied = json!({ "errno": profile["defaultErrnoRet"] });
+        let denied = json!("kill_process");
         let groups = profile["syscalls"].as_array().ok_or("no syscalls")?;
         let names = groups.iter().filter_map(|group| group["names"].as_array());
         // Runtimes skip the calls that this architecture lacks.
