@@ -56,7 +56,7 @@ pub struct Lines<R> {
     format: Format,
     /// Records still to be skipped.
     skip: u64,
-    objects: json::Objects,
+    objects: Box<json::Objects>,
     encoding: Encoding,
     /// JSON input that is not converted to UTF-8 yet.
     undecoded: BytesMut,
@@ -81,7 +81,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
             line_count: 0,
             format,
             skip,
-            objects: json::Objects::default(),
+            objects: Box::default(),
             encoding: match format {
                 Format::Lines => Encoding::Unchanged,
                 Format::Json => Encoding::Undetected,
@@ -366,7 +366,7 @@ mod tests {
                 .map(|_| (0..4).filter_map(|_| random.choice(pieces)).collect())
                 .collect();
             let objects = values.iter().map(|it| {
-                let object = serde_json::json!({"text": it, "timestamp_ms": -15, "null": false});
+                let object = serde_json::json!({"text": it, "offset": -1.5e-30, "null": false});
                 [format!("{object}"), format!("{object:#}")][random.usize(..2)].clone()
             });
             let objects: Vec<_> = objects.collect();

@@ -114,8 +114,40 @@ pub(super) struct Objects {
     line_count: u64,
     /// The line on which the open array starts.
     array_line: Option<u64>,
-    /// The buffer's size when its first object was last found incomplete.
-    searched: usize,
+    incomplete: Incomplete,
+    /// While a line that is not JSON is skipped, the bytes that are known to hold no newline.
+    skipped: Option<usize>,
+}
+
+/// An object that arrives in pieces. The parser cannot resume, so it must not run for each of them.
+#[derive(Debug, Default)]
+struct Incomplete {
+    /// The buffer's size when it was last parsed.
+    parsed: usize,
+    scanned: usize,
+    depth: usize,
+    is_in_string: bool,
+}
+
+impl Incomplete {
+    /// Whether the object has ended or doubled in size. An invalid one may never end.
+    fn is_worth_parsing(&mut self, buffer: &[u8]) -> bool {
+        if buffer.len() > OBJECT_SIZE_MAX.min(2 * self.parsed) {
+            return true;
+        }
+        while self.scanned < buffer.len() {
+            match (buffer[self.scanned], self.is_in_string) {
+                (b'\\', true) => self.scanned += 1,
+                (b'"', _) => self.is_in_string ^= true,
+                (b'{', false) => self.depth += 1,
+                (b'}', false) if self.depth == 1 => return true,
+                (b'}', false) => self.depth -= 1,
+                _ => {}
+            }
+            self.scanned += 1;
+        }
+        false
+    }
 }
 
 impl Objects {
@@ -145,20 +177,22 @@ impl Objects {
         buffer: &mut BytesMut,
         is_ended: bool,
     ) -> Result<bool, LineError> {
-        match self.take_object::<IgnoredAny>(buffer, is_ended) {
-            Err(LineError::Invalid(line, _)) if !buffer.is_empty() => {
-                let size = match buffer.iter().position(|byte| *byte == b'\n') {
-                    Some(size) => size,
-                    None if is_ended => buffer.len(),
-                    None if buffer.len() > OBJECT_SIZE_MAX => return Err(LineError::TooLong(line)),
-                    None => return Ok(false),
-                };
-                self.array_line.take_if(|start| *start == line);
-                self.advance(buffer, size);
-                Ok(true)
+        if self.skipped.is_none() {
+            match self.take_object::<IgnoredAny>(buffer, is_ended) {
+                Err(LineError::Invalid(..)) if !buffer.is_empty() => {}
+                taken => return Ok(taken?.is_some()),
             }
-            taken => Ok(taken?.is_some()),
         }
+        let (line, searched) = (self.line(), self.skipped.replace(buffer.len()).unwrap_or(0));
+        let size = match memchr::memchr(b'\n', &buffer[searched..]) {
+            Some(at) => searched + at,
+            None if is_ended => buffer.len(),
+            None if buffer.len() > OBJECT_SIZE_MAX => return Err(LineError::TooLong(line)),
+            None => return Ok(false),
+        };
+        self.array_line.take_if(|start| *start == line);
+        self.advance(buffer, size);
+        Ok(true)
     }
 
     /// The next object and its first line.
@@ -183,14 +217,12 @@ impl Objects {
             [b'{', ..] => {}
             _ => return invalid("expected a JSON object, as 'read -o json' prints it"),
         }
-        // The parser may take the start of a number for an invalid one.
-        let searched = std::mem::take(&mut self.searched);
-        let last_brace = memchr::memrchr(b'}', &buffer[searched..]).map(|at| searched + at);
-        let size = if is_ended {
-            buffer.len()
-        } else {
-            last_brace.unwrap_or(0) + 1
-        };
+        if !is_ended && !self.incomplete.is_worth_parsing(buffer) {
+            return Ok(None);
+        }
+        // The parser may take the start of a number, such as `1e-`, for an invalid one.
+        let is_open = |byte: &&u8| !is_ended && b"+-.eE".contains(byte);
+        let size = buffer.len() - buffer.iter().rev().take(2).take_while(is_open).count();
         let mut objects = serde_json::Deserializer::from_slice(&buffer[..size]).into_iter();
         match objects.next().expect("the buffer is not blank") {
             Ok(object) => {
@@ -202,7 +234,7 @@ impl Objects {
             Err(_) if buffer.len() > OBJECT_SIZE_MAX => Err(LineError::TooLong(line)),
             Err(_) if is_ended => invalid("the input ends within the object"),
             Err(_) => {
-                self.searched = buffer.len();
+                self.incomplete.parsed = buffer.len();
                 Ok(None)
             }
         }
@@ -226,6 +258,7 @@ impl Objects {
     fn advance(&mut self, buffer: &mut BytesMut, size: usize) {
         self.line_count += buffer[..size].iter().filter(|byte| **byte == b'\n').count() as u64;
         buffer.advance(size);
+        (self.incomplete, self.skipped) = Default::default();
     }
 }
 
@@ -338,5 +371,20 @@ mod tests {
             let error = decode(line).expect_err(cause);
             assert!(error.contains(cause), "{error}");
         }
+    }
+
+    #[test]
+    fn an_object_in_pieces_is_parsed_a_few_times_and_taken_with_its_last_byte() {
+        let text = r#"}\"{\\}"#.repeat(1000);
+        let text = format!(r#"{{"offset":-1.5e-3,"key":{{"base64":""}},"text":"{text}"}}"#);
+        let (mut objects, mut buffer, mut sizes) = (Objects::default(), BytesMut::new(), vec![]);
+        for (at, byte) in text.bytes().enumerate() {
+            buffer.extend([byte]);
+            let record = objects.take(&mut buffer, false).unwrap();
+            assert_eq!(record.is_some(), at + 1 == text.len());
+            sizes.push(objects.incomplete.parsed);
+        }
+        sizes.dedup();
+        assert!(sizes.iter().sum::<usize>() < 2 * text.len());
     }
 }
