@@ -82,6 +82,13 @@ pub struct Wide {
 }
 
 impl Wide {
+    pub(crate) fn big_endian(unit_size: usize) -> Self {
+        Self {
+            unit_size,
+            is_big_endian: true,
+        }
+    }
+
     /// Recognises a byte order mark, or ASCII at the start. Looks at four bytes.
     #[must_use]
     pub fn detect(start: &[u8]) -> Option<Self> {

@@ -4,10 +4,12 @@ use ringwood_core::catalog::access::{
     Certificate, CertificateId, Principal, TOKEN_USER_PREFIX, is_valid_user_name,
 };
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
-use x509_parser::asn1_rs::ToDer;
+use x509_parser::asn1_rs::{Tag, ToDer};
 use x509_parser::prelude::{
     AttributeTypeAndValue, X509Certificate, X509Version, parse_x509_certificate,
 };
+
+use crate::text::Wide;
 
 /// The organisational unit (OU) that marks a node's certificate.
 pub const NODE_UNIT: &str = "ringwood-node";
@@ -22,15 +24,15 @@ fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
 pub(super) fn principal(der: &[u8]) -> Result<Principal, String> {
     let certificate = parse(der)?;
     let subject = certificate.subject();
-    let names: Vec<_> = subject.iter_common_name().map(|it| it.as_str()).collect();
+    let names: Vec<_> = subject.iter_common_name().map(text).collect();
     let is_node = subject
         .iter_organizational_unit()
-        .any(|it| it.as_str() == Ok(NODE_UNIT));
+        .any(|it| text(it).as_deref() == Some(NODE_UNIT));
     // A CA that fixes the other attributes must not vouch for another subject, or for a token's user.
-    let poses = |name| subject.iter_attributes().count() > 1 && is_derived(name);
-    let principal = match names[..] {
-        [Ok(name)] if is_node => is_valid_user_name(name).then(|| Principal::Node(name.into())),
-        [Ok(name)] if is_valid_user_name(name) && !poses(name) => {
+    let poses = |name: &str| subject.iter_attributes().count() > 1 && is_derived(name);
+    let principal = match &names[..] {
+        [Some(name)] if is_node => is_valid_user_name(name).then(|| Principal::Node(name.into())),
+        [Some(name)] if is_valid_user_name(name) && !poses(name) => {
             Some(Principal::User(name.into()))
         }
         _ => distinguished_name(der)
@@ -40,6 +42,21 @@ pub(super) fn principal(der: &[u8]) -> Result<Principal, String> {
     principal.ok_or_else(|| {
         "the certificate has no usable common name; its subject needs exactly one CN".into()
     })
+}
+
+/// Decodes the string types that Java reads. Like Java, it takes the 8-bit ones for Latin-1.
+fn text(it: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let bytes = it.as_slice();
+    let latin_1 = || bytes.iter().copied().map(char::from).collect();
+    let (text, size) = match it.attr_value().tag() {
+        Tag::BmpString => Wide::big_endian(2).decode(bytes),
+        Tag::UniversalString => Wide::big_endian(4).decode(bytes),
+        Tag::T61String | Tag::GeneralString | Tag::PrintableString | Tag::Ia5String => {
+            return Some(it.as_str().map_or_else(|_| latin_1(), String::from));
+        }
+        _ => return it.as_str().ok().map(String::from),
+    };
+    (size == bytes.len()).then_some(text)
 }
 
 /// Whether a user's name has the form of a whole subject, or of a token's user.
@@ -96,13 +113,15 @@ fn attribute(it: &AttributeTypeAndValue<'_>) -> Option<String> {
         "2.5.4.11" => "OU",
         "0.9.2342.19200300.100.1.1" => "UID",
         "0.9.2342.19200300.100.1.25" => "DC",
-        _ => {
-            let bytes = it.attr_value().to_der_vec().ok()?;
-            let digits = bytes.iter().map(|it| format!("{it:02x}"));
-            return Some(format!("{id}=#{}", String::from_iter(digits)));
-        }
+        _ => &id,
     };
-    let (value, mut text) = (it.as_str().ok()?, format!("{keyword}="));
+    let is_text = keyword != id && it.attr_value().tag() != Tag::UniversalString;
+    let Some(value) = text(it).filter(|_| is_text) else {
+        let bytes = it.attr_value().to_der_vec().ok()?;
+        let digits = bytes.iter().map(|it| format!("{it:02x}"));
+        return Some(format!("{keyword}=#{}", String::from_iter(digits)));
+    };
+    let mut text = format!("{keyword}=");
     let inner =
         value.len() - value.trim_start_matches(' ').len()..value.trim_end_matches(' ').len();
     for (at, letter) in value.char_indices() {

@@ -264,3 +264,22 @@ fn a_common_name_cannot_pose_as_a_subject_or_as_the_user_of_a_token() {
         );
     }
 }
+
+#[test]
+fn names_in_every_string_type_are_read_as_java_reads_them() {
+    use rcgen::DnValue::{BmpString, TeletexString, UniversalString};
+    use ringwood_net::security::{Principal, distinguished_name, holder};
+    let universal = UniversalString("é".try_into().unwrap());
+    for (name, user, subject) in [
+        (TeletexString("a_b".try_into().unwrap()), "a_b", "CN=a_b"),
+        (BmpString("日,é".try_into().unwrap()), "日,é", r"CN=日\,é"),
+        (universal, "é", "CN=#1c04000000e9"),
+    ] {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        let signed = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let der = signed.der();
+        assert_eq!(holder(der).unwrap().0, Principal::User(user.into()));
+        assert_eq!(distinguished_name(der).unwrap(), subject);
+    }
+}
