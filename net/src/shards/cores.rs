@@ -25,7 +25,19 @@ pub(crate) fn allowed() -> Vec<usize> {
 /// shards should not be pinned.
 #[must_use]
 pub fn cores_for(node: usize, node_count: usize, shard_count: usize) -> Vec<usize> {
-    choose(&allowed(), core_count(), node, node_count, shard_count)
+    let cpus = cores_first(allowed(), |cpu| {
+        let path = format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list");
+        std::fs::read_to_string(path).ok()
+    });
+    choose(&cpus, core_count(), node, node_count, shard_count)
+}
+
+/// Puts one hardware thread of each physical core before any core's second thread.
+fn cores_first<C: PartialEq>(cpus: Vec<usize>, core_of: impl Fn(usize) -> C) -> Vec<usize> {
+    let cores = Vec::from_iter(cpus.iter().copied().map(core_of));
+    let mut order = Vec::from_iter(0..cpus.len());
+    order.sort_by_cached_key(|&at| cores[..at].iter().filter(|it| **it == cores[at]).count());
+    order.into_iter().map(|at| cpus[at]).collect()
 }
 
 fn choose(
@@ -62,5 +74,13 @@ mod tests {
         assert!(choose(&allowed, 4, 0, 3, 2).is_empty());
         assert!(choose(&allowed, 2, 0, 1, 2).is_empty());
         assert!(choose(&allowed, 4, 0, 1, 1).is_empty());
+    }
+
+    #[test]
+    fn physical_cores_come_before_sibling_threads() {
+        let order = |core_of: fn(usize) -> usize| cores_first(vec![1, 2, 3, 4, 5], core_of);
+        assert_eq!(order(|cpu| cpu / 2), [1, 2, 4, 3, 5]);
+        assert_eq!(order(|cpu| cpu % 3), [1, 2, 3, 4, 5]);
+        assert_eq!(order(|_| 0), [1, 2, 3, 4, 5], "an unknown topology");
     }
 }
