@@ -48,6 +48,13 @@ pub(super) struct Shares {
 }
 
 impl Settings {
+    /// Warns of a setting that the kernel would not let the node reach.
+    pub(super) fn warning(&self) -> Option<String> {
+        let parts = (self.read_cache.unwrap_or(0)).saturating_add(self.clients.unwrap_or(0));
+        let (asked, limit) = (self.total.unwrap_or(parts) / MIB, self.available? / MIB);
+        (asked > limit).then(|| format!("the memory settings allow {asked}MiB, but the cgroup or machine has only {limit}MiB, so the kernel may kill the node; fix: lower or remove --memory, --read-cache and --client-memory"))
+    }
+
     /// As `divide`, but a total that has become too small for the shards gives each use its least.
     pub(super) fn divide_or_least(&self, shard_count: usize) -> Shares {
         let least = Self {
@@ -235,7 +242,10 @@ impl MemoryLock {
     #[must_use]
     pub fn is_unlimited() -> bool {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        getrlimit(Resource::Memlock).current.is_none() || has_ipc_lock(&status)
+        // The capability counts only in the first user namespace, whose number is fixed.
+        let namespace = std::fs::read_link("/proc/self/ns/user");
+        let is_nested = namespace.is_ok_and(|it| it != Path::new("user:[4026531837]"));
+        getrlimit(Resource::Memlock).current.is_none() || has_ipc_lock(&status) && !is_nested
     }
 }
 

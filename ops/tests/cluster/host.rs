@@ -245,3 +245,36 @@ fn doctor_sees_the_limits_that_serve_gets_and_accepts_a_new_directory() {
         "{memlock}: {errors}"
     );
 }
+
+#[test]
+fn no_limit_on_locked_memory_stops_a_node_and_too_much_memory_gets_a_warning() {
+    let home = tempdir();
+    let (library, log) = (home.path().join("rings.so"), home.path().join("log"));
+    let mut compile = command("cc", "-shared -fPIC -x c - -o");
+    succeed(compile.arg(&library), include_str!("rings.c"));
+    // In a user namespace, CAP_IPC_LOCK is set and has no effect.
+    let limited = |rings: &str, args: &str| {
+        let mut limited = command("prlimit", "--memlock=1048576 unshare -r");
+        limited.env("LD_PRELOAD", &library).env("RING_COUNT", rings);
+        limited.arg(current()).args(args.split(' '));
+        limited
+    };
+    if !feed(&mut limited("0", "--version"), b"").status.success() {
+        return skip("needs user namespaces");
+    }
+    let report = succeed(limited("0", "doctor --dir").arg(home.path()), "");
+    assert!(report.contains(" 1024 KiB, ") && !report.contains("cannot start"));
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a,b --shards 2");
+    ringwood_testing::skip_journal_fill(&nodes.dirs[0]);
+    // The trial and the calibration take a ring each, so three leave one for two shards.
+    for rings in ["0", "1", "3"] {
+        let mut serve = limited(rings, "serve --memory 1000TiB");
+        serve.stderr(File::create(&log).unwrap());
+        let node = start(serve.arg(&nodes.dirs[0]));
+        nodes.run(current(), "append a", "a\n");
+        nodes.run(current(), "append b", "b\n");
+        node.end();
+        let log = fs::read_to_string(&log).unwrap();
+        assert!(log.contains("using epoll") && log.contains("may kill"));
+    }
+}
