@@ -1,5 +1,5 @@
 //! Aborts the process on a panic in any thread, because others could wait for it forever. Panics
-//! that the simulator, the gossip thread or a Kafka or HTTP listener catches are exempt.
+//! that the simulator, an S3 request, the gossip thread or a Kafka or HTTP listener catches are exempt.
 
 use std::cell::Cell;
 use std::panic;

@@ -415,17 +415,25 @@ fn credentials_come_only_from_the_source_that_the_variables_name() {
     let mock = Mock::start(|_, _| None);
     let list = |variables: &str| {
         let mut command = mock.configure(command(current(), "backup list s3://b"));
-        for variable in variables.replace("URL", &mock.url).split_terminator(',') {
+        for variable in variables.split_terminator(',') {
             let (name, value) = variable.split_once('=').unwrap();
-            command.env(format!("AWS_{name}"), value);
+            command.env(format!("AWS_{name}"), value.replace("URL", &mock.url));
         }
         command
     };
     let home = tempdir();
-    let profiles =
-        "[half]\naws_access_key_id=x\n[p]\naws_access_key_id = own\naws_secret_access_key = s";
+    let profiles = "\u{feff}[p]\naws_access_key_id = own\naws_secret_access_key = é\n[half]\naws_access_key_id=x";
     std::fs::write(home.path().join("f"), profiles).unwrap();
     let file = format!("SHARED_CREDENTIALS_FILE={}/f", home.path().display());
+    std::fs::write(home.path().join("t"), "\u{feff}saved\r\n").unwrap();
+    let (signed, bundle) = (
+        rcgen::generate_simple_self_signed([]),
+        home.path().join("ca"),
+    );
+    std::fs::write(&bundle, format!("\u{feff}{}", signed.unwrap().cert.pem())).unwrap();
+    let file = format!("{file},CA_BUNDLE={}", bundle.display());
+    let pod = "CONTAINER_CREDENTIALS_FULL_URI=URL/pod,CONTAINER_AUTHORIZATION_TOKEN";
+    let token = |name| format!("{pod}_FILE={}/{name}", home.path().display());
     let keys = "ACCESS_KEY_ID=id\n,SECRET_ACCESS_KEY=s\r\n";
     for (variables, first_header, signer) in [
         (
@@ -433,11 +441,8 @@ fn credentials_come_only_from_the_source_that_the_variables_name() {
             "authorization",
             "=id/",
         ),
-        (
-            "CONTAINER_CREDENTIALS_FULL_URI=URL/pod,CONTAINER_AUTHORIZATION_TOKEN=t\n",
-            "authorization: t",
-            "=lent/",
-        ),
+        (&format!("{pod}=t\n"), "authorization: t", "=lent/"),
+        (&token("t"), "authorization: saved", "=lent/"),
         (&format!("{file},PROFILE=p"), "authorization", "=own/"),
         ("", "x-aws-ec2-metadata-token-ttl", "=lent/"),
     ] {
@@ -451,6 +456,8 @@ fn credentials_come_only_from_the_source_that_the_variables_name() {
             Some("")
         );
     }
+    // Too long for a URL only with the query.
+    let long = "a".repeat(65_530 - mock.url.len());
     for (variables, code, cause) in [
         ("WEB_IDENTITY_TOKEN_FILE=/dev/null", 8, "AWS_ROLE_ARN"),
         ("ROLE_ARN=r", 8, "AWS_WEB_IDENTITY_TOKEN_FILE"),
@@ -469,7 +476,12 @@ fn credentials_come_only_from_the_source_that_the_variables_name() {
         (&format!("{file},PROFILE=half"), 8, "aws_secret_access_key"),
         ("ACCESS_KEY_ID=i\nd,SECRET_ACCESS_KEY=s", 2, "line break"),
         ("ACCESS_KEY_ID=id,SECRET_ACCESS_KEY=\"s\"", 2, "quotes"),
-        (&format!("{keys},CA_BUNDLE=/dev/null"), 2, "no certificate"),
+        (&format!("{keys},CA_BUNDLE=/dev/null"), 2, "no PEM"),
+        (&format!("{keys},ACCESS_KEY_ID=id\u{200b}"), 2, "position 3"),
+        (&format!("{keys},SESSION_TOKEN=é"), 2, "not ASCII"),
+        (&format!("{pod}=a\nb"), 2, "TOKEN has a line break"),
+        (&token("f"), 8, "position 4"),
+        (&format!("{keys},ENDPOINT_URL=URL/{long}"), 3, "valid HTTP"),
     ] {
         assert_fails(&mut list(variables), code, cause);
         assert!(mock.take_requests().is_empty(), "{variables}");
@@ -498,4 +510,20 @@ fn the_fix_names_the_cause_of_a_refusal() {
     let mock = Mock::start(|_, _| Some(Fault::Refuse(404, "")));
     let mut list = mock.configure(command(current(), "backup list s3://b"));
     assert_fails(&mut list, 8, "check AWS_METADATA_ENDPOINT");
+}
+
+#[test]
+fn a_node_closes_its_copies_of_a_containers_token() {
+    let mock = Mock::start(|_, _| Some(Fault::Refuse(403, "")));
+    let mut fleet = Fleet::init(1, "--logs a --shards 1");
+    skip_journal_fill(&fleet.dir("n1"));
+    let mut serve = mock.configure(fleet.command("serve n1 --spin never"));
+    let node = start(serve.env("AWS_CONTAINER_CREDENTIALS_FULL_URI", &mock.url));
+    let descriptors = format!("/proc/{}/fd", node.0.id());
+    fleet.running.insert("n1".into(), node);
+    fleet.await_health();
+    fleet.fails(5, "cluster set --archive s3://b --yes", "cannot get cred");
+    for entry in std::fs::read_dir(descriptors).unwrap().flatten() {
+        assert!(!format!("{:?}", entry.path().read_link()).contains("memfd:token"));
+    }
 }

@@ -5,15 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::Write;
-use std::os::fd::IntoRawFd;
 use std::path::PathBuf;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 use object_store::{Certificate, ClientOptions, RetryConfig};
-use rustix::fs::{MemfdFlags, memfd_create};
+use ringwood_net::security::pem;
 
 use super::is_plain;
+use super::token::{self, Token};
 use crate::cli::exit::{Exit, Failure};
 
 const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
@@ -57,7 +56,7 @@ impl Environment {
     }
 
     /// Also returns the variables that give the credentials.
-    pub(super) fn configure(mut self) -> Result<(AmazonS3Builder, String), Failure> {
+    pub(super) fn configure(mut self, bucket: &str) -> Result<(AmazonS3Builder, String), Failure> {
         let source = self.source()?;
         if source == [PROFILE] {
             self.load_profile()?;
@@ -78,10 +77,20 @@ impl Environment {
                 builder = builder.with_config(key, check(name, key, value)?);
             }
         }
-        if source == [POD_URL] && self.get(POD_TOKEN_FILE).is_none() {
-            let file = file_with(self.get(POD_TOKEN).unwrap_or_default());
-            let file = file.map_err(|it| Failure::new(Exit::Internal, it))?;
-            builder = builder.with_config(Key::ContainerAuthorizationTokenFile, file);
+        builder = builder.with_bucket_name(bucket);
+        let file = |name| self.get(name).map(|path| Token::File(path.into()));
+        let token = match source {
+            [IDENTITY, ROLE] => file(IDENTITY),
+            [POD_URL] if self.get(POD_TOKEN_FILE).is_some() => file(POD_TOKEN_FILE),
+            [POD_URL] => {
+                let text = self.get(POD_TOKEN).unwrap_or_default();
+                check_characters(POD_TOKEN, text, true)?;
+                Some(Token::Text(text.into()))
+            }
+            _ => None,
+        };
+        if let Some(token) = token {
+            builder = token::provide(builder, token)?;
         }
         Ok((builder, source.join(" and ")))
     }
@@ -93,12 +102,10 @@ impl Environment {
             return Ok(options);
         };
         let invalid = |why| Failure::new(Exit::Usage, format!("AWS_CA_BUNDLE: {path}: {why}"));
-        let pem = std::fs::read(path).map_err(|it| invalid(it.to_string()))?;
-        let all = Certificate::from_pem_bundle(&pem).unwrap_or_default();
-        if all.is_empty() {
-            return Err(invalid("it has no certificate in PEM format".into()));
-        }
-        Ok((all.into_iter()).fold(options, ClientOptions::with_root_certificate))
+        let bytes = pem::read(path.as_ref()).map_err(invalid)?;
+        let all = pem::certificates(&bytes).map_err(|it| invalid(it.into()))?;
+        let all = all.iter().flat_map(|it| Certificate::from_der(it));
+        Ok(all.fold(options, ClientOptions::with_root_certificate))
     }
 
     /// The files that [`configure`](Self::configure) reads.
@@ -125,7 +132,7 @@ impl Environment {
         let path = self.profiles();
         let (name, text) = (
             self.get(PROFILE).unwrap_or("default"),
-            std::fs::read_to_string(&path),
+            ringwood_net::text::read(&path),
         );
         let refusal = |why: String| {
             let cause = format!("no credentials for S3 in {}: {why}", path.display());
@@ -138,6 +145,10 @@ impl Environment {
                 "profile {name} has no {}",
                 missing.to_lowercase()
             )));
+        }
+        for (name, value) in &keys {
+            let place = format!("{} in {}", name.to_lowercase(), path.display());
+            check_characters(&place, value, name != SECRET)?;
         }
         self.0.append(&mut keys);
         Ok(())
@@ -194,6 +205,10 @@ fn profile(text: &str, name: &str) -> BTreeMap<String, String> {
 
 /// Refuses a value that cannot be part of a request. The message omits it, as it may be a secret.
 fn check<'a>(name: &str, key: Key, value: &'a str) -> Result<&'a str, Failure> {
+    // The settings of a proxy may hold a certificate, which has several lines.
+    if !matches!(key, Key::Client(_)) {
+        check_characters(name, value, matches!(key, Key::AccessKeyId | Key::Token))?;
+    }
     let is_url = || {
         let url = reqwest::Url::parse(value);
         url.is_ok_and(|it| {
@@ -217,7 +232,6 @@ fn check<'a>(name: &str, key: Key, value: &'a str) -> Result<&'a str, Failure> {
         Key::Region | Key::DefaultRegion if !is_plain(value) => "must be a name such as eu-west-1",
         Key::AccessKeyId | Key::SecretAccessKey | Key::Token => match value.as_bytes() {
             [b'"', .., b'"'] | [b'\'', .., b'\''] => "has quotes around its value",
-            _ if value.contains(char::is_control) => "has a line break or a control character",
             _ => return Ok(value),
         },
         _ => return Ok(value),
@@ -225,11 +239,21 @@ fn check<'a>(name: &str, key: Key, value: &'a str) -> Result<&'a str, Failure> {
     Err(Failure::new(Exit::Usage, format!("{name} {rule}")))
 }
 
-/// The path of a file in memory, because `object_store` takes a container's token only from a file.
-fn file_with(text: &str) -> std::io::Result<String> {
-    let mut file = std::fs::File::from(memfd_create("token", MemfdFlags::CLOEXEC)?);
-    file.write_all(text.as_bytes())?;
-    Ok(format!("/proc/self/fd/{}", file.into_raw_fd()))
+/// Refuses the invisible characters that pasting adds, and in an HTTP header all that are not ASCII.
+pub(super) fn check_characters(name: &str, value: &str, is_header: bool) -> Result<(), Failure> {
+    for (position, character) in (1..).zip(value.chars()) {
+        let what = match u32::from(character) {
+            _ if character.is_control() => "a line break or a control character",
+            0xa0 | 0xad | 0x200b..=0x200f | 0x2028..=0x202f | 0x2060 | 0xfeff => {
+                "an invisible character"
+            }
+            0x80.. if is_header => "a character that is not ASCII",
+            _ => continue,
+        };
+        let cause = format!("{name} has {what} at position {position}");
+        return Err(Failure::new(Exit::Usage, cause).fix("remove it, or type the value again"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

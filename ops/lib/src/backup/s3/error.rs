@@ -41,6 +41,12 @@ impl Cause {
     }
 }
 
+/// An error that is not repeated.
+pub(super) fn generic(cause: impl ToString) -> Error {
+    let (store, source) = ("S3", cause.to_string().into());
+    Error::Generic { store, source }
+}
+
 /// Whether the same request may succeed later.
 pub(super) fn is_transient(error: &Error) -> bool {
     let cause = Cause::of(error);

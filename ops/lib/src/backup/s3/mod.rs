@@ -5,10 +5,12 @@
 //! | `environment` | the address and credentials, from `AWS_*` variables |
 //! | `error` | the cause of a failed request |
 //! | `retry` | repeats requests |
+//! | `token` | a container's token |
 
 mod environment;
 mod error;
 mod retry;
+mod token;
 
 use std::path::PathBuf;
 
@@ -131,8 +133,7 @@ pub(super) async fn open(path: &str, retry: Retry) -> Result<Bucket, Failure> {
     let provider = rustls::crypto::ring::default_provider();
     // An error means that it is installed already.
     let _ = provider.install_default();
-    let (builder, source) = Environment::new(std::env::vars_os()).configure()?;
-    let builder = builder.with_bucket_name(bucket);
+    let (builder, source) = Environment::new(std::env::vars_os()).configure(bucket)?;
     let client = builder.clone().with_disable_bulk_delete(true).build();
     let client = client.map_err(|it| invalid(it.to_string()))?;
     // They are cached. Otherwise a failure would look like one of the bucket.

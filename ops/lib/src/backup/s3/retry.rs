@@ -3,13 +3,15 @@
 //! `object_store` gives each request a fixed time, which a slow link exceeds in every attempt. It also
 //! does not repeat a conditional write that has stalled. Its own retries are therefore off.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::time::Duration;
 
 use object_store::Error;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::error::is_transient;
+use super::error::{generic, is_transient};
+use crate::cli::panics;
 
 /// Bytes per second of one request on the slowest link that is supported.
 const RATE_MIN: u64 = 16 << 10;
@@ -51,7 +53,7 @@ impl Retry {
         let (mut pause, mut failed_at) = (PAUSE_MIN, None);
         loop {
             let started = Instant::now();
-            match timeout(limit, request()).await {
+            match timeout(limit, without_panic(request())).await {
                 Ok(Ok(result)) => {
                     let mut first_limit = first_limit();
                     *first_limit = first_limit.max(2 * started.elapsed());
@@ -66,17 +68,25 @@ impl Retry {
                 Err(_) if limit < limit_max => limit = limit_max.min(limit.saturating_mul(2)),
                 Err(_) => {
                     let limit = humantime::format_duration(limit);
-                    let source = format!("no answer within {limit}").into();
-                    return Err(Error::Generic {
-                        store: "S3",
-                        source,
-                    });
+                    return Err(generic(format!("no answer within {limit}")));
                 }
             }
             sleep(pause).await;
             pause = PAUSE_MAX.min(2 * pause);
         }
     }
+}
+
+/// `object_store` panics at an invalid URL or header. It also builds those from servers' answers, which cannot be
+/// checked beforehand.
+async fn without_panic<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let cause = "the address or the credentials do not make a valid HTTP request";
+    let mut request = std::pin::pin!(request);
+    let guarded = std::future::poll_fn(|cx| {
+        let poll = AssertUnwindSafe(|| request.as_mut().poll(cx));
+        panics::expected(|| catch_unwind(poll)).unwrap_or_else(|_| Err(generic(cause)).into())
+    });
+    guarded.await
 }
 
 #[cfg(test)]
