@@ -10,7 +10,7 @@ use kafka_protocol::messages::metadata_response::{
 };
 use kafka_protocol::messages::{DescribeClusterResponse, MetadataResponse};
 use kafka_protocol::protocol::StrBytes;
-use ringwood_core::id::NodeId;
+use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::topology::{Log, Topology};
 use ringwood_net::client::Client;
 use ringwood_net::client::admin::LogOptions;
@@ -93,13 +93,13 @@ async fn view_after_elections(
         };
         partition_of(&log.name).is_some_and(|(name, _)| topics.is_none_or(|it| is_among(it, name)))
     };
-    let is_electing = |view: &View, log: &Log| {
-        (view.status.logs.get(&log.name)).is_some_and(|it| it.leader.is_none())
-            && !lacks_quorum(&view.status, log)
+    let is_electing = |view: &View, id: GroupId, log: &Log| {
+        (view.status.logs.get(&id)).is_some_and(|it| it.leader.is_none())
+            && !lacks_quorum(&view.status, id, log)
             && is_asked(log)
     };
     while began_at.elapsed() < ELECTION_WAIT
-        && (cluster.topology().logs.values()).any(|log| is_electing(&view, log))
+        && (cluster.topology().logs.iter()).any(|(id, log)| is_electing(&view, *id, log))
     {
         view = cluster.view_from(port).await;
     }
@@ -159,8 +159,8 @@ async fn describe_topic(
         .with_name(Some(text(&name)))
         .with_topic_id(cluster.topic_id(&name));
     for index in 0..cluster.logs_of(&name)?.len() as i32 {
-        let log = cluster.partition(&name, index).await?;
-        let partition = describe_partition(view, cluster.node(), &cluster.topology(), &log);
+        let (id, log) = cluster.find_log(&name, index).await?;
+        let partition = describe_partition(view, cluster.node(), &cluster.topology(), (id, &log));
         topic.partitions.push(partition.with_partition_index(index));
     }
     if wants_operations {
@@ -204,9 +204,9 @@ pub(super) fn describe_partition(
     view: &View,
     own: NodeId,
     topology: &Topology,
-    log: &Log,
+    (id, log): (GroupId, &Log),
 ) -> MetadataResponsePartition {
-    let state = view.status.logs.get(&log.name);
+    let state = view.status.logs.get(&id);
     let leader = state.and_then(|it| it.leader);
     let replicas = log.listed_replicas(leader);
     let select = |is_wanted: &dyn Fn(NodeId) -> bool| {
@@ -222,9 +222,9 @@ pub(super) fn describe_partition(
     let partition = MetadataResponsePartition::default()
         .with_replica_nodes(select(&|_| true))
         .with_leader_epoch(epoch.unwrap_or(-1))
-        .with_isr_nodes(select(&|node| is_in_sync(&view.status, log, node)))
+        .with_isr_nodes(select(&|node| is_in_sync(&view.status, id, log, node)))
         .with_offline_replicas(select(&|node| !is_online(node)));
-    if epoch.is_none() || is_online(own) && lacks_quorum(&view.status, log) {
+    if epoch.is_none() || is_online(own) && lacks_quorum(&view.status, id, log) {
         let error = Code::LeaderNotAvailable.code();
         return partition.with_error_code(error).with_leader_id(NO_BROKER);
     }

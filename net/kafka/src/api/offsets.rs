@@ -98,7 +98,9 @@ pub(crate) async fn epoch_ends(
         let partition = Partition::find(cluster.client(), log).map_err(code_of)?;
         let log = cluster.log_of_group(partition.id).await;
         let log = log.ok_or(Code::NotLeaderOrFollower)?;
-        let cut = cluster.check_epochs(&log, (known, epoch), asked_at).await?;
+        let cut = cluster
+            .check_epochs((partition.id, &log), (known, epoch), asked_at)
+            .await?;
         let end = partition.end().await.map_err(code_of)?;
         let Some((epoch, offset)) = cut else {
             return Ok((epoch >= 0).then_some((epoch, end)));

@@ -97,11 +97,11 @@ pub(crate) async fn metadata_with_view(
     }
     let wants_operations = request.wants_topic_operations;
     let mut response = metadata(cluster, options, user, version, request).await;
-    if let Some(log) = log
-        && let Some(log) = cluster.log_of_group(log).await
+    if let Some(id) = log
+        && let Some(log) = cluster.log_of_group(id).await
     {
         let view = cluster.view_from(&user.port).await;
-        let partition = describe_partition(&view, cluster.node(), &cluster.topology(), &log);
+        let partition = describe_partition(&view, cluster.node(), &cluster.topology(), (id, &log));
         let mut topic = MetadataResponseTopic::default()
             .with_name(Some(text(OFFSETS_TOPIC)))
             .with_topic_id(cluster.topic_id(OFFSETS_TOPIC))

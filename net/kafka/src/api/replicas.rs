@@ -22,12 +22,12 @@ use kafka_protocol::messages::{
 use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::topology::{Log, Topology};
 use ringwood_net::client::admin::{Change, Check};
-use ringwood_net::client::{CatalogError, Client, ClusterStatus};
+use ringwood_net::client::{CatalogError, Client};
 use tokio::time::timeout;
 
 use crate::CATALOG_TIMEOUT;
 use crate::cluster::Cluster;
-use crate::cluster::survey::{broker_id, is_up, lacks_quorum};
+use crate::cluster::survey::{Status, broker_id, is_up, lacks_quorum};
 use crate::security::access::{Operation, User};
 use crate::topic::names::{log_name, partition_of};
 use crate::wire::request::{ByPartition, Selection};
@@ -275,8 +275,13 @@ pub(crate) async fn list_reassignments(
 }
 
 /// Without an assignment, a partition's leader is always its preferred one.
-async fn elect_preferred(cluster: &Cluster, status: &ClusterStatus, log: &Log) -> Result<(), Code> {
-    let leader = status.logs.get(&log.name).and_then(|it| it.leader);
+async fn elect_preferred(
+    cluster: &Cluster,
+    status: &Status,
+    id: GroupId,
+    log: &Log,
+) -> Result<(), Code> {
+    let leader = status.logs.get(&id).and_then(|it| it.leader);
     let preferred = log.assigned.iter().find(|it| log.voters.contains(it));
     let preferred = preferred.filter(|it| Some(**it) != leader);
     let (preferred, topology) = (
@@ -315,13 +320,13 @@ pub(crate) async fn elect_leaders(
     for (name, indexes) in selection.into_iter().flatten() {
         let mut topic = ReplicaElectionResult::default().with_topic(text(&name));
         for index in indexes {
-            let elected = match allowed.and(cluster.partition(&name, index).await) {
+            let elected = match allowed.and(cluster.find_log(&name, index).await) {
                 Err(code) => Err(code),
-                Ok(log) if !lacks_quorum(&status, &log) && is_unclean => {
+                Ok((id, log)) if !lacks_quorum(&status, id, &log) && is_unclean => {
                     Err(Code::ElectionNotNeeded)
                 }
-                Ok(log) if !lacks_quorum(&status, &log) => {
-                    elect_preferred(cluster, &status, &log).await
+                Ok((id, log)) if !lacks_quorum(&status, id, &log) => {
+                    elect_preferred(cluster, &status, id, &log).await
                 }
                 Ok(_) if is_unclean => Err(Code::EligibleLeadersNotAvailable),
                 Ok(_) => Err(Code::PreferredLeaderNotAvailable),

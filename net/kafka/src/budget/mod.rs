@@ -113,6 +113,14 @@ impl Budget {
         !self.is_reserve(charge) && charge.available() > 0
     }
 
+    /// Whether a request may hold this charge for a time that its client chooses. Such requests thus leave half
+    /// of a share, half of their user's part, and the whole reserve to others.
+    pub(crate) fn allows_waiting(&self, charge: &Charge) -> bool {
+        let (pool, usage) = (&charge.pool, lock(&charge.pool.usage));
+        let own = usage.by_owner.get(&charge.owner).copied().unwrap_or(0);
+        !self.is_reserve(charge) && usage.total <= pool.limit / 2 && own <= pool.owner_limit / 2
+    }
+
     /// Whether a share that stalled connections can hold is nearly used up.
     pub(crate) fn is_scarce(&self, owner: &Owner) -> bool {
         [

@@ -59,6 +59,12 @@ fn end_of(restores: &[RestorePoint], current: i32, epoch: i32) -> Option<(i32, u
     Some((known, if count == 0 && known != epoch { 0 } else { end }))
 }
 
+/// Whether the record before `offset`, which was read in this epoch, is known to have been cut off.
+pub(crate) fn is_lost(log: &Log, epoch: i32, offset: i64) -> bool {
+    let is_settled = !log.is_forced && log.restoring.is_none();
+    is_settled && (cuts(log).iter()).any(|it| it.epoch > epoch && it.offset.cast_signed() < offset)
+}
+
 impl Cluster {
     /// The epoch of the last restore or recovery of the cluster, or of one of these logs.
     pub(crate) fn restore_epoch<'a>(&self, logs: impl IntoIterator<Item = &'a GroupId>) -> i32 {
@@ -85,7 +91,7 @@ impl Cluster {
     /// first waits for a survey that is as new as the request, which began at `asked_at`.
     pub(crate) async fn check_epochs(
         &self,
-        log: &Log,
+        (id, log): (GroupId, &Log),
         (known, epoch): (i32, i32),
         asked_at: Instant,
     ) -> Result<Option<(i32, u64)>, Code> {
@@ -95,9 +101,9 @@ impl Cluster {
             return Ok(None);
         }
         let in_term = |term| leader_epoch(&self.topology(), log, term);
-        let mut current = (self.survey.leader(&log.name)).and_then(|(_, term)| in_term(term));
+        let mut current = (self.survey.leader(id)).and_then(|(_, term)| in_term(term));
         if current.is_none_or(|it| known >= 0 && known != it) {
-            current = in_term(self.survey.term_since(&log.name, asked_at).await);
+            current = in_term(self.survey.term_since(id, asked_at).await);
         }
         match current.ok_or(Code::NotLeaderOrFollower)? {
             current if known > current => Err(Code::UnknownLeaderEpoch),

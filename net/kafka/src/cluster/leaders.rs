@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::{FetchResponse, ProduceResponse, fetch_response, produce_response};
-use ringwood_core::id::NodeId;
+use ringwood_core::id::{GroupId, NodeId};
 use ringwood_net::LeadershipWatch;
 use tokio::time::sleep;
 
@@ -47,19 +47,19 @@ impl Cluster {
     }
 
     /// The leader and its epoch, if the last survey found it on another node with a listener.
-    pub(crate) fn other_leader(&self, log: &str) -> Option<(NodeId, i32)> {
+    pub(crate) fn other_leader(&self, log: GroupId) -> Option<(NodeId, i32)> {
         let topology = self.topology();
         if !topology.has_leader_epochs() {
             return None;
         }
         let (leader, term) = self.survey.leader(log).filter(|it| it.0 != self.node())?;
         self.survey.has_listener(leader).then_some(())?;
-        let log = topology.logs.get(&self.client.log_id(log)?)?;
+        let log = topology.logs.get(&log)?;
         Some((leader, epochs::leader_epoch(&topology, log, term)?))
     }
 
     /// Whether a batch is refused so that its producer goes to the leader.
-    pub(crate) fn redirects(&self, log: &str, hint: &Cell<Hint>) -> bool {
+    pub(crate) fn redirects(&self, log: GroupId, hint: &Cell<Hint>) -> bool {
         match (self.other_leader(log), hint.get()) {
             (None, _) => hint.set(Hint::Untold),
             (Some((_, epoch)), Hint::Told(told)) if told == epoch => {}
@@ -90,7 +90,8 @@ impl Cluster {
             for it in partitions.filter(|it| it.error_code == Code::NotLeaderOrFollower.code()) {
                 let topic = TopicRef::new(topic.name.to_string(), topic.topic_id);
                 let name = self.resolve(&topic).await.unwrap_or_default();
-                let Some((node, epoch)) = self.other_leader(&log_name(&name, it.index)) else {
+                let log = self.client.log_id(&log_name(&name, it.index));
+                let Some((node, epoch)) = log.and_then(|it| self.other_leader(it)) else {
                     continue;
                 };
                 let (id, endpoints) = (broker_id(node), &mut response.node_endpoints);

@@ -84,12 +84,21 @@ impl Cluster {
 
     /// A partition's replicas and settings. A topic has the settings of its first partition.
     pub(crate) async fn partition(&self, topic: &str, index: i32) -> Result<Arc<Log>, Code> {
+        Ok(self.find_log(topic, index).await?.1)
+    }
+
+    /// The same, with the log's id.
+    pub(crate) async fn find_log(
+        &self,
+        topic: &str,
+        index: i32,
+    ) -> Result<(GroupId, Arc<Log>), Code> {
         let group = self
             .client
             .log_id(&log_name(topic, index))
             .ok_or(Code::UnknownTopicOrPartition)?;
         match self.log_of_group(group).await {
-            Some(log) => Ok(log),
+            Some(log) => Ok((group, log)),
             None if self.topology().is_deleted(group) => Err(Code::UnknownTopicOrPartition),
             None => Err(Code::LeaderNotAvailable),
         }

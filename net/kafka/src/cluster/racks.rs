@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use ringwood_core::id::NodeId;
+use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::topology::Log;
 
 use super::Cluster;
@@ -27,7 +27,7 @@ impl Cluster {
     pub(crate) async fn replica_in(
         &self,
         rack: &str,
-        log: &Log,
+        (id, log): (GroupId, &Log),
         view: &mut Option<View>,
     ) -> Replica {
         let is_near = |node: &NodeId| {
@@ -39,7 +39,7 @@ impl Cluster {
         };
         let near = log.voters.iter().copied().filter(is_near);
         if near.clone().any(|it| it == self.node()) {
-            return match self.survey.leader(&log.name) {
+            return match self.survey.leader(id) {
                 Some((leader, _)) if leader == self.node() => Replica::Leader,
                 _ => Replica::Own,
             };
@@ -51,14 +51,14 @@ impl Cluster {
             Some(view) => view,
             None => view.insert(self.recent_view(&self.shared.default_port).await),
         };
-        let Some(state) = view.status.logs.get(&log.name) else {
+        let Some(state) = view.status.logs.get(&id) else {
             return Replica::Leader;
         };
         // The Java client does not go to a broker that the metadata does not list as a replica.
         let listed = log.listed_replicas(state.leader);
         let usable = near
             .filter(|it| listed.contains(it) && log.voters.contains(it))
-            .filter(|it| view.brokers.contains_key(it) && is_in_sync(&view.status, log, *it))
+            .filter(|it| view.brokers.contains_key(it) && is_in_sync(&view.status, id, log, *it))
             .min_by_key(|it| Some(*it) != state.leader);
         usable.map_or(Replica::Leader, |node| {
             self.counters.rack_hints.fetch_add(1, Ordering::Relaxed);

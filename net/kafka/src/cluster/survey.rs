@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::BrokerId;
 use ringwood_core::catalog::access::KAFKA_LEASE_PREFIX;
-use ringwood_core::id::NodeId;
+use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::topology::Log;
 use ringwood_net::client::lease::{LeaseError, LeaseInfo, LeaseRefusal, Owner};
-use ringwood_net::client::{Client, ClusterStatus, ReplicaState};
+use ringwood_net::client::{Client, LogStatus, NodeStatus, ReplicaState};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
@@ -99,6 +99,12 @@ impl<T> Shared<T> {
     }
 }
 
+/// What the nodes have reported. Logs are found by id, because a name may have passed to a new log since.
+pub(crate) struct Status {
+    nodes: Vec<NodeStatus>,
+    pub(crate) logs: BTreeMap<GroupId, LogStatus>,
+}
+
 /// What the listeners have published.
 #[derive(Default)]
 struct Leases {
@@ -133,7 +139,7 @@ impl Leases {
 
 #[derive(Default)]
 pub(crate) struct Survey {
-    status: Shared<ClusterStatus>,
+    status: Shared<Status>,
     leases: Shared<Leases>,
 }
 
@@ -149,9 +155,9 @@ impl Survey {
     }
 
     /// A log's leader and term at the last survey, however old. If there was none, another survey starts.
-    pub(crate) fn leader(&self, log: &str) -> Option<(NodeId, u64)> {
+    pub(crate) fn leader(&self, log: GroupId) -> Option<(NodeId, u64)> {
         let latest = self.status.latest.borrow();
-        let state = latest.as_ref().and_then(|it| it.value.logs.get(log));
+        let state = latest.as_ref().and_then(|it| it.value.logs.get(&log));
         let leader = state.and_then(|it| Some((it.leader?, it.term)));
         if leader.is_none() {
             self.refresh();
@@ -200,19 +206,19 @@ impl Survey {
     }
 
     /// A log's term, from a survey that has started since this time if one ends soon enough.
-    pub(crate) async fn term_since(&self, log: &str, time: Instant) -> u64 {
+    pub(crate) async fn term_since(&self, log: GroupId, time: Instant) -> u64 {
         let recent = self.status.recent().filter(|_| self.has_run_since(time));
         let status = match recent {
             Some(status) => status,
             None => (self.status.get(STATUS_WAIT.saturating_sub(time.elapsed()))).await,
         };
-        status.logs.get(log).map_or(0, |it| it.term)
+        status.logs.get(&log).map_or(0, |it| it.term)
     }
 }
 
 /// The cluster at one moment.
 pub(crate) struct View {
-    pub(crate) status: Rc<ClusterStatus>,
+    pub(crate) status: Rc<Status>,
     /// The host and port of each listener whose node answers, for one port. It has at least this one.
     pub(crate) brokers: BTreeMap<NodeId, (String, u16)>,
     pub(crate) coordinator: Option<NodeId>,
@@ -262,15 +268,15 @@ pub(crate) fn broker_id(node: NodeId) -> BrokerId {
     BrokerId(broker_number(node))
 }
 
-pub(crate) fn is_up(status: &ClusterStatus, id: NodeId) -> bool {
+pub(crate) fn is_up(status: &Status, id: NodeId) -> bool {
     let mut nodes = status.nodes.iter();
     nodes.any(|node| node.id == id && node.fault.is_none())
 }
 
 /// A replica that has not reported yet belongs to a new log, and counts as in sync. One that is being
 /// removed stays in sync until it has left.
-pub(crate) fn is_in_sync(status: &ClusterStatus, log: &Log, node: NodeId) -> bool {
-    let state = status.logs.get(&log.name);
+pub(crate) fn is_in_sync(status: &Status, id: GroupId, log: &Log, node: NodeId) -> bool {
+    let state = status.logs.get(&id);
     let state = state.and_then(|it| it.replicas.get(&node));
     is_up(status, node)
         && state.map_or(log.voters.contains(&node), |it| {
@@ -279,8 +285,8 @@ pub(crate) fn is_in_sync(status: &ClusterStatus, log: &Log, node: NodeId) -> boo
 }
 
 /// Whether the log has no leader, and too few usable voters to elect one.
-pub(crate) fn lacks_quorum(status: &ClusterStatus, log: &Log) -> bool {
-    let Some(state) = status.logs.get(&log.name).filter(|it| it.leader.is_none()) else {
+pub(crate) fn lacks_quorum(status: &Status, id: GroupId, log: &Log) -> bool {
+    let Some(state) = status.logs.get(&id).filter(|it| it.leader.is_none()) else {
         return false;
     };
     let can_vote = |node: &&NodeId| {
@@ -315,7 +321,12 @@ impl Cluster {
 
     /// Runs the queries that [`view`](Self::view) asks for.
     pub(crate) async fn run_surveys(&self) {
-        let status = async |_| Rc::new(self.client.cluster_status().await);
+        let status = async |_| {
+            let status = self.client.cluster_status().await;
+            let logs = status.logs.into_values().map(|it| (it.id, it)).collect();
+            let nodes = status.nodes;
+            Rc::new(Status { nodes, logs })
+        };
         // Without a catalog quorum, the last known leases stay in use.
         let leases = async |previous: Option<_>| {
             let leases = self.client.leases_with_prefix(KAFKA_LEASE_PREFIX);
@@ -349,7 +360,7 @@ impl Cluster {
         }
     }
 
-    fn view_of(&self, port: &Port, status: Rc<ClusterStatus>, leases: &Leases) -> View {
+    fn view_of(&self, port: &Port, status: Rc<Status>, leases: &Leases) -> View {
         let brokers: BTreeMap<_, _> = (leases.of(&port.name).iter())
             .filter(|(node, _)| is_up(&status, **node))
             .chain([(&self.node(), &port.advertised())])
@@ -376,8 +387,8 @@ impl Cluster {
             .filter(|it| is_up(it, self.node()));
         let is_leaderless = status.is_some_and(|status| {
             let (group, topology) = (self.client.log_id(log), self.topology());
-            let log = group.and_then(|group| topology.logs.get(&group));
-            log.is_some_and(|log| lacks_quorum(&status, log))
+            let log = group.and_then(|group| topology.logs.get_key_value(&group));
+            log.is_some_and(|(id, log)| lacks_quorum(&status, *id, log))
         });
         if is_leaderless {
             self.survey.status.wanted.notify_one();

@@ -76,7 +76,7 @@ pub async fn consumer_groups(client: &Client) -> Result<Vec<ConsumerGroup>, Fetc
         ConsumerGroup {
             name,
             members: clients.keys().cloned().collect(),
-            partitions: partitions(client, &status, &group),
+            partitions: partitions(&status, &group),
             protocol: protocol.into(),
             state,
             clients,
@@ -123,7 +123,7 @@ fn assignments(group: &Membership) -> Vec<(&String, Named)> {
     members.collect()
 }
 
-fn partitions(client: &Client, status: &ClusterStatus, group: &Group) -> Vec<PartitionOffset> {
+fn partitions(status: &ClusterStatus, group: &Group) -> Vec<PartitionOffset> {
     let offsets = group.offsets.all();
     let mut readers: BTreeMap<_, _> = offsets.keys().map(|it| (it.clone(), None)).collect();
     for (id, topics) in assignments(&group.membership) {
@@ -135,8 +135,9 @@ fn partitions(client: &Client, status: &ClusterStatus, group: &Group) -> Vec<Par
     }
     let partitions = readers.into_iter().filter_map(|(partition, member)| {
         let name = log_name(&partition.topic, partition.index);
-        let committed = (offsets.get(&partition)).and_then(|it| it.offset_in(client.log_id(&name)));
-        let log = status.logs.get(&name).filter(|it| !it.replicas.is_empty());
+let log = status.logs.get(&name);
+let committed = (offsets.get(&partition)).and_then(|it| it.offset_in(log.map(|it| it.id)));
+let log = log.filter(|it| !it.replicas.is_empty());
         let unread_from = |first_offset: u64| first_offset.max(committed.unwrap_or(0));
         (member.is_some() || committed.is_some()).then(|| PartitionOffset {
             topic: partition.topic,

@@ -84,6 +84,7 @@ struct Broker {
     common: Arc<Common>,
     cluster: Rc<Cluster>,
     coordinator: Coordinator,
+    parts: relay::Parts,
     /// `None` on that thread itself.
     first_thread: Option<mpsc::UnboundedSender<route::Job>>,
 }
@@ -117,6 +118,7 @@ impl Broker {
             common,
             cluster,
             coordinator,
+            parts: Rc::default(),
             first_thread,
         }
     }

@@ -3,7 +3,10 @@
 //! One broker of that port is named as the coordinator. It passes each request on as it was sent, with its user,
 //! in a call to the coordinator's node. That node checks that the caller is a node or an administrator.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -11,18 +14,24 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use kafka_protocol::messages::ApiKey;
 use ringwood_core::id::NodeId;
+use ringwood_core::topology::Level;
+use ringwood_net::clock::random_u64;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::Broker;
+use super::connection::REQUEST_SIZE_MAX;
+use crate::budget::{Charge, Owner};
 use crate::port::{DEFAULT, Port};
 use crate::security::access::{Delegation, User};
 use crate::wire::Frame;
 use crate::wire::request::{self, Header, Query, Request};
 
-/// In base64, it fits in a call.
-const REQUEST_SIZE_MAX: usize = 720 << 10;
+/// In base64, it fits in a call. A larger request is sent in parts, one after the other.
+const PART_SIZE: usize = 720 << 10;
+/// How long the coordinator keeps the parts of an incomplete request.
+const PARTS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the coordinator may hold a request: for the other members, or else for its log.
 const REBALANCE_WAIT: Duration = Duration::from_secs(24 * 3600);
 const WAIT: Duration = Duration::from_secs(10);
@@ -34,9 +43,22 @@ struct Call {
     request: String,
     peer: IpAddr,
     user: Delegation,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    part: Option<Part>,
 }
 
-#[derive(Serialize, Deserialize)]
+/// Where a call's bytes belong, in the request with this random id and size.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Part {
+    id: u64,
+    at: usize,
+    size: usize,
+}
+
+/// The incomplete requests, by id.
+pub(super) type Parts = Rc<RefCell<BTreeMap<u64, (Vec<u8>, Charge)>>>;
+
+#[derive(Default, Serialize, Deserialize)]
 struct Answer {
     /// `None` closes the connection.
     response: Option<String>,
@@ -45,6 +67,11 @@ struct Answer {
 
 pub(super) fn is_for_coordinator(query: &Query) -> bool {
     matches!(query, Query::Group(_) | Query::Transaction(_))
+}
+
+/// Whether a request can wait for other members.
+pub(super) fn awaits_rebalance(key: ApiKey) -> bool {
+    matches!(key, ApiKey::JoinGroup | ApiKey::SyncGroup)
 }
 
 impl Broker {
@@ -74,18 +101,31 @@ impl Broker {
             );
             self.log.report(peer, &line);
         };
-        if request.len() > REQUEST_SIZE_MAX {
-            report("the request is too large to be passed on");
+        let size = request.len();
+        let id = (size > PART_SIZE).then(random_u64);
+        if id.is_some() && self.cluster.topology().level < Level::V5 {
+            report("a request above 720 KiB is not passed on before `ringwood cluster upgrade`");
             return None;
         }
-        let call = Call {
-            request: BASE64.encode(request),
-            peer,
-            user: user.delegation(),
+        let (wait, _memory) = match awaits_rebalance(header.key) {
+            true if size <= 2 * PART_SIZE => (REBALANCE_WAIT, None),
+            // It exceeds a member's limit or is the leader's, so it need not wait. The connection has not charged it.
+            true => (WAIT, Some(self.budget.replies.charge(&user.owner, size))),
+            false => (WAIT, None),
         };
-        let wait = match header.key {
-            ApiKey::JoinGroup | ApiKey::SyncGroup => REBALANCE_WAIT,
-            _ => WAIT,
+        let send = async {
+            let (client, mut answer) = (self.cluster.client(), None);
+            for (at, bytes) in (0..).step_by(PART_SIZE).zip(request.chunks(PART_SIZE)) {
+                let call = json!({ id.map_or("relay", |_| "relay_part"): Call {
+                    request: BASE64.encode(bytes),
+                    peer,
+                    user: user.delegation(),
+                    part: id.map(|id| Part { id, at, size }),
+                }});
+                let value = client.poll_listener(node, call, wait).await.ok()?;
+                answer = Some(Answer::deserialize(value).ok()?);
+            }
+            answer
         };
         let replaced = async {
             while self.represented(&user.port).await == Some(node) {
@@ -94,10 +134,10 @@ impl Broker {
         };
         let answer = tokio::select! {
             biased;
-            answer = self.cluster.client().poll_listener(node, json!({ "relay": call }), wait) => answer,
+            answer = send => answer,
             () = replaced => return None,
         };
-        let Some(answer) = answer.ok().and_then(|it| Answer::deserialize(it).ok()) else {
+        let Some(answer) = answer else {
             report("does not take its requests from this node");
             self.cluster.survey().refresh();
             return None;
@@ -107,25 +147,50 @@ impl Broker {
         Some(answer.response.and_then(|it| BASE64.decode(it).ok()))
     }
 
+    /// Returns the request once it is complete, and `None` unless the part continues its request.
+    async fn add_part(&self, part: Part, bytes: &[u8], owner: &Owner) -> Option<Option<Vec<u8>>> {
+        if part.at == 0 && part.size <= REQUEST_SIZE_MAX {
+            let (pool, parts) = (&self.budget.requests, Rc::clone(&self.parts));
+            pool.admit(owner).await;
+            let empty = (Vec::with_capacity(part.size), pool.charge(owner, part.size));
+            parts.borrow_mut().insert(part.id, empty);
+            tokio::task::spawn_local(async move {
+                sleep(PARTS_TIMEOUT).await;
+                parts.borrow_mut().remove(&part.id);
+            });
+        }
+        let mut parts = self.parts.borrow_mut();
+        let (mut request, memory) = parts.remove(&part.id).filter(|it| it.0.len() == part.at)?;
+        request.extend(bytes);
+        if request.len() >= part.size {
+            return Some(Some(request));
+        }
+        parts.insert(part.id, (request, memory));
+        Some(None)
+    }
+
     /// Answers a call from another node or an administrator. Only the first thread can.
-    pub(super) async fn answer_call(&self, call: Value) -> Value {
-        let Ok(Call {
-            request,
-            peer,
-            user,
-        }) = Call::deserialize(&call["relay"])
-        else {
-            return self.coordinator.answer_call(call).await;
+    pub(super) async fn answer_call(&self, value: Value) -> Value {
+        let Ok(call) = Call::deserialize(value.get("relay_part").unwrap_or(&value["relay"])) else {
+            return self.coordinator.answer_call(value).await;
         };
-        drop(call);
+        drop(value);
+        let (peer, mut request) = (call.peer, BASE64.decode(call.request).unwrap_or_default());
+        let user = (call.user).into_user(peer, &self.ports[0], self.gate.security());
+        if let Some(part) = call.part {
+            request = match self.add_part(part, &request, &user.owner).await {
+                Some(Some(whole)) => whole,
+                Some(None) => return json!(Answer::default()),
+                None => return Value::Null,
+            };
+        }
         let answer = async {
-            let (header, mut body) =
-                request::decode_header(BASE64.decode(request).ok()?.into()).ok()?;
+            let (header, mut body) = request::decode_header(request.into()).ok()?;
             let Request::Query(query) = request::decode(header.key, &mut body)? else {
                 return None;
             };
             is_for_coordinator(&query).then_some(())?;
-            let user = user.into_user(peer, &self.ports[0], self.gate.security());
+            drop(body);
             let response = self.answer(&header, peer, query, &user).await?;
             Some((BASE64.encode(response), header.error.get()))
         };

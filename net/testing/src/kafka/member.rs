@@ -33,6 +33,7 @@ pub struct Member {
     pub subscription: Bytes,
     pub session_ms: i32,
     pub join_version: i16,
+    pub leader_epoch: i32,
 }
 
 pub fn result(code: i16) -> Result<(), Code> {
@@ -58,6 +59,7 @@ impl Member {
             subscription: SUBSCRIPTION.into(),
             session_ms: 120_000,
             join_version: 9,
+            leader_epoch: LEADER_EPOCH,
         }
     }
 
@@ -137,7 +139,7 @@ impl Member {
     pub fn commit(&mut self, version: i16, topic: &str, offset: i64) -> Result<(), Code> {
         let partition = OffsetCommitRequestPartition::default()
             .with_committed_offset(offset)
-            .with_committed_leader_epoch(LEADER_EPOCH);
+            .with_committed_leader_epoch(self.leader_epoch);
         let topic = OffsetCommitRequestTopic::default()
             .with_name(text(topic))
             .with_partitions(vec![partition]);

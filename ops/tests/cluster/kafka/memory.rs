@@ -93,6 +93,42 @@ fn slow_consumers_large_requests_and_many_groups_fit_the_budget_and_are_all_serv
 }
 
 #[test]
+fn waiting_fetches_leave_memory_to_other_clients() {
+    let brokers = Brokers::start(1, "");
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 1, 1, &[]);
+    raw.create("signal", 1, 1, &[]);
+    raw.produce("t", 0, record(vec![0; 900_000]));
+    let open = |request: &FetchRequest| {
+        let mut raw = brokers.connect("n1");
+        raw.send(12, request);
+        raw
+    };
+    // Its wait is the first to run out, so it gets a record only if nothing below has waited for another's end.
+    let mut witness = open(&fetch("signal", &[0], 1).with_max_wait_ms(28_000));
+    // These could fill the shares for records and for replies.
+    let batching = fetch("t", &[0], 1 << 20).with_min_bytes(1 << 20);
+    let mut padded = fetch("t", &[1], 1);
+    padded
+        .unknown_tagged_fields
+        .insert(99, vec![0; 4 << 20].into());
+    let mut waiting = Vec::from_iter((0..100).map(|_| open(&batching)));
+    waiting.extend((0..8).map(|_| open(&padded)));
+    let mut last = open(&fetch("t", &[0], 1));
+    assert!(last.receive::<FetchRequest>(12).is_ok());
+    raw.produce("signal", 0, record("x"));
+    let response = witness.receive::<FetchRequest>(12).unwrap();
+    assert_eq!(records(&response.responses[0].partitions[0]).len(), 1);
+
+    // A large request is not read while a fetch waits on its connection.
+    raw.send(12, &fetch("signal", &[1], 1).with_max_wait_ms(500));
+    raw.send(9, &produce("signal", 0, record(vec![0; 5000])));
+    let response = raw.receive::<FetchRequest>(12).unwrap();
+    assert!(records(&response.responses[0].partitions[0]).is_empty());
+    assert_eq!(raw.produced().error_code, 0);
+}
+
+#[test]
 fn consumers_that_read_a_large_record_together_fit_the_budget() {
     let brokers = Brokers::start(1, "");
     let mut raw = brokers.connect("n1");

@@ -244,11 +244,11 @@ impl Response<'_> {
         let mut cut = Ok(None);
         if let Some(state) = &state {
             let (epochs, asked_at) = ((known, position.fetched_epoch), self.asked_at.into_std());
-            cut = cluster.check_epochs(state, epochs, asked_at).await;
+            cut = cluster.check_epochs((group, state), epochs, asked_at).await;
             format.leader_epoch = state.record_epoch();
         }
         let may_follow = self.request.follows_leaders && known >= 0;
-        let leader = may_follow.then(|| cluster.other_leader(&log)).flatten();
+        let leader = may_follow.then(|| cluster.other_leader(group)).flatten();
         let mut it = Entry {
             log,
             group,
@@ -262,13 +262,14 @@ impl Response<'_> {
         } else if let Some(state) =
             state.filter(|_| it.is_readable() && !self.request.rack.is_empty())
         {
-            it.replica = (cluster.replica_in(&self.request.rack, &state, &mut self.view)).await;
+            it.replica =
+                (cluster.replica_in(&self.request.rack, (group, &state), &mut self.view)).await;
         }
         Ok(it)
     }
 
-    /// Reads, starting with the partition at `first`, and waits until there are `size_min` bytes. Returns
-    /// whether the alarm came first.
+    /// Reads, starting with the partition at `first`, and waits until there are `size_min` bytes, or the
+    /// memory of its records is needed. Returns whether the alarm came first.
     async fn fill(
         &mut self,
         first: usize,
@@ -295,7 +296,10 @@ impl Response<'_> {
         loop {
             self.read_all(&unread).await;
             self.describe_cold(&unread, deadline).await;
-            let is_done = self.is_final || self.size >= size_min || Instant::now() >= deadline;
+            let is_done = self.is_final
+                || self.size >= size_min
+                || Instant::now() >= deadline
+                || self.size > 0 && !self.budget.allows_waiting(self.memory);
             if is_done || alarm.is_some_and(Alarm::has_rung) {
                 return !is_done;
             }

@@ -199,7 +199,7 @@ impl<'a> Producer<'a> {
             }
             // Only an idempotent producer is sure to send the batch again, and in order.
             let hint = stream.as_ref().and_then(|it| it.0.hint.as_ref());
-            if self.follows_leaders && hint.is_some_and(|it| cluster.redirects(log, it)) {
+            if self.follows_leaders && hint.is_some_and(|it| cluster.redirects(group, it)) {
                 let cause = "another broker leads the partition";
                 return Err(Error::new(Code::NotLeaderOrFollower, cause));
             }

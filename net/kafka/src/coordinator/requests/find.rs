@@ -33,7 +33,8 @@ impl Coordinator {
         let start = Instant::now();
         loop {
             let view = self.cluster.view_from(port).await;
-            let leader = (view.status.logs.get(KAFKA_GROUPS_LOG)).and_then(|it| it.leader);
+            let log = self.cluster.client().log_id(KAFKA_GROUPS_LOG);
+            let leader = log.and_then(|it| view.status.logs.get(&it)?.leader);
             let stays = |it| leader == view.coordinator || !view.brokers.contains_key(&it);
             let is_settled = !follows_leader || leader.is_some_and(stays);
             if is_settled && view.coordinator().is_some() || start.elapsed() > SUCCESSOR_WAIT {

@@ -17,6 +17,7 @@ use kafka_protocol::messages::{OffsetCommitResponse, OffsetDeleteResponse, Offse
 use ringwood_core::id::GroupId;
 
 use super::owner;
+use crate::cluster::epochs::is_lost;
 use crate::coordinator::Coordinator;
 use crate::coordinator::offsets::{Committed, Offsets, Partition};
 use crate::coordinator::table::Groups;
@@ -61,7 +62,10 @@ impl Coordinator {
         commit: Commit,
     ) -> Result<Committed, Code> {
         let log = self.usable_log(user, Operation::Read, topic, index)?;
-        if commit.metadata.len() > METADATA_SIZE_MAX {
+        if self.cluster.topology().is_deleted(log) {
+            // The name may have a new log, which the retry will find.
+            return Err(Code::UnknownTopicOrPartition);
+        } else if commit.metadata.len() > METADATA_SIZE_MAX {
             return Err(Code::OffsetMetadataTooLarge);
         }
         Ok(Committed {
@@ -75,17 +79,14 @@ impl Coordinator {
         })
     }
 
-    /// Drops the offsets that were meant for a deleted topic of the same name, as if they had arrived just before
-    /// its deletion. Their leader epoch shows that, or else the partitions that their member holds.
-    ///
-    /// Some clients send epoch 0 for none, so epochs below `lowest_epoch` show nothing.
-    pub(in crate::coordinator) fn drop_outdated(
+    /// Removes the offsets of records that a deletion of the topic, a restore or a recovery has taken away, and
+    /// returns their partitions. Their leader epoch shows that, or else the partitions that their member holds.
+    pub(in crate::coordinator) fn take_outdated(
         &self,
         groups: &Groups,
         caller: &Caller,
-        lowest_epoch: i32,
-        mut commits: BTreeMap<Partition, Committed>,
-    ) -> BTreeMap<Partition, Committed> {
+        commits: &mut BTreeMap<Partition, Committed>,
+    ) -> BTreeSet<Partition> {
         let topology = self.cluster.topology();
         let member = (groups.by_name.get(&caller.group)).and_then(|it| {
             it.membership
@@ -94,15 +95,15 @@ impl Coordinator {
                 .members
                 .get(&caller.member)
         });
-        commits.retain(|partition, it| {
-            let first_epoch = topology.logs.get(&it.log).map_or(0, |log| log.first_epoch);
-            // A late commit of records from before a restore is cut like an earlier one.
-            let epoch = it.leader_epoch.filter(|it| *it >= lowest_epoch);
-            it.restore_epoch = it.restore_epoch.min(epoch.unwrap_or(i32::MAX));
-            if first_epoch == 0 || it.offset <= 0 {
-                return true;
-            } else if let Some(epoch) = epoch {
-                return epoch >= first_epoch;
+        let outdated = commits.extract_if(.., |partition, it| {
+            let log = topology.logs.get(&it.log);
+            // Go clients send epoch 0 for none.
+            if let Some(epoch) = it.leader_epoch.filter(|it| *it > 0) {
+                // A cut whose offset is not known yet applies to it later.
+                it.restore_epoch = it.restore_epoch.min(epoch);
+                return log.is_some_and(|log| is_lost(log, epoch, it.offset));
+            } else if log.is_none_or(|it| it.first_epoch == 0) || it.offset <= 0 {
+                return false;
             }
             let topic = self.cluster.client().log_id(&log_name(&partition.topic, 0));
             let held = || {
@@ -111,9 +112,9 @@ impl Coordinator {
                     .flat_map(|it| it.owned())
                     .filter(|it| it.1 == partition.index)
             };
-            held().any(|it| Some(it.0) == topic) || !held().any(|it| topology.is_deleted(it.0))
+            held().all(|it| Some(it.0) != topic) && held().any(|it| topology.is_deleted(it.0))
         });
-        commits
+        outdated.map(|it| it.0).collect()
     }
 
     /// Passes the valid offsets to `commit`, and returns a result for each partition.
@@ -154,9 +155,10 @@ impl Coordinator {
         caller: &Caller,
         topics: ByPartition<Commit>,
     ) -> OffsetCommitResponse {
-        let commit = async |commits| {
+        let mut outdated = BTreeSet::new();
+        let commit = async |mut commits| {
             let commit = |it: &mut Groups| {
-                let commits = self.drop_outdated(it, caller, (version < 8).into(), commits);
+                outdated = self.take_outdated(it, caller, &mut commits);
                 it.commit(&owner(user), caller, commits, Instant::now())
             };
             match self.with(commit).await {
@@ -169,7 +171,11 @@ impl Coordinator {
         let authorized = user.check_group(Operation::Read, &caller.group);
         let results = self.commit_with(user, authorized, topics, commit).await;
         let topics = results.into_iter().map(|(name, results)| {
-            let partitions = results.into_iter().map(|(index, result)| {
+            let partitions = results.into_iter().map(|(index, mut result)| {
+                if outdated.contains(&Partition::new(&name, index)) {
+                    // Clients neither retry after this code, nor leave their group.
+                    result = result.and(Err(Code::OffsetOutOfRange));
+                }
                 OffsetCommitResponsePartition::default()
                     .with_partition_index(index)
                     .with_error_code(code(&result))
@@ -293,6 +299,8 @@ impl Coordinator {
                         Some(cut) => (cut, None),
                         None => (it.offset, it.leader_epoch),
                     };
+                    // With an epoch from before a cut, the consumer would go back from a valid offset.
+                    let epoch = epoch.filter(|it| log.is_none_or(|log| *it >= log.record_epoch()));
                     no_offset(index)
                         .with_committed_offset(offset)
                         .with_committed_leader_epoch(epoch.unwrap_or(-1))

@@ -221,7 +221,11 @@ impl Coordinator {
                 if version >= KIP_890_VERSION {
                     it.add_to_transaction(sender, None, &BTreeSet::new(), self.now())?;
                 }
-                let commits = self.drop_outdated(it, caller, 1, BTreeMap::clone(&commits));
+                let mut commits = BTreeMap::clone(&commits);
+                if !self.take_outdated(it, caller, &mut commits).is_empty() {
+                    // After this code, a producer aborts and can continue.
+                    return Err(Code::IllegalGeneration);
+                }
                 it.add_transaction_offsets(sender, caller, &commits, self.now())
             };
             match self.transact(&sender.id, add).await {

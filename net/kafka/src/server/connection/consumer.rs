@@ -1,6 +1,7 @@
 //! Answers a connection's fetches, within its fetch session if it has one.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -19,6 +20,8 @@ const OPENING_EPOCH: i32 = 0;
 const CLOSING_EPOCH: i32 = -1;
 /// How often a request starts again for a parked partition, before it wakes them all.
 const RESTART_COUNT_MAX: usize = 4;
+/// The longest wait while others need the memory of the request. It is the default of Kafka's consumer.
+const SHORT_WAIT: Duration = Duration::from_millis(500);
 
 pub(super) struct Consumer<'a> {
     broker: &'a Broker,
@@ -57,13 +60,16 @@ impl<'a> Consumer<'a> {
             fetched.response.session_id = session.map_or(0, |it| it.id());
             return fetched;
         }
-        let deadline = Instant::now() + request.wait.min(WAIT_MAX);
+        let mut deadline = Instant::now() + request.wait.min(WAIT_MAX);
         let mut records = broker.budget.records.charge(&user.owner, 0);
         for restart_count in 0.. {
             let (now, mut topics) = (Instant::now(), std::mem::take(&mut request.topics));
             if let Some(session) = &mut session {
                 topics = session.due(&request, now);
                 charge.set(topics.iter().map(|it| it.1.len()).sum::<usize>() * ELEMENT_SIZE);
+            }
+            if request.wait > SHORT_WAIT && !broker.budget.allows_waiting(charge) {
+                deadline = deadline.min(now + SHORT_WAIT);
             }
             let due = Fetch {
                 wait: deadline.saturating_duration_since(now),

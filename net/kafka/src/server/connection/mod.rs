@@ -18,7 +18,7 @@ use kafka_protocol::protocol::StrBytes;
 use ringwood_net::security::handshake_failure;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
+use tokio::sync::{RwLock, RwLockReadGuard, Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
@@ -35,14 +35,14 @@ use crate::security::access::User;
 use crate::security::login::{Login, Reply};
 use crate::server::Broker;
 use crate::server::dispatch::{api_versions, is_change};
-use crate::server::relay::is_for_coordinator;
+use crate::server::relay::{awaits_rebalance, is_for_coordinator};
 use crate::server::stalls::Announced;
 use crate::wire::reader::Reader;
 use crate::wire::request::{self, Header, Query, Request};
 use crate::wire::slices::Slices;
 use crate::wire::{self, encode};
 
-const REQUEST_SIZE_MAX: usize = 32 << 20;
+pub(super) const REQUEST_SIZE_MAX: usize = 32 << 20;
 /// The bytes of requests that a connection may hold outside the budget, so that heartbeats always
 /// get through. It also limits a request before the login.
 const ALLOWANCE: usize = 4 << 10;
@@ -65,6 +65,8 @@ struct Connection<'a> {
     peer: IpAddr,
     port: Arc<Port>,
     allowance: Semaphore,
+    /// Held by each unanswered request whose wait the client chooses. Nothing takes shared memory behind those.
+    waits: RwLock<()>,
     /// A request may be waiting for its quota, so the connection is not idle.
     is_admitting: Cell<bool>,
 }
@@ -77,6 +79,7 @@ struct Queued<'a> {
     work: Work,
     owner: Owner,
     memory: (Option<SemaphorePermit<'a>>, Charge),
+    wait: Option<RwLockReadGuard<'a, ()>>,
 }
 
 enum Work {
@@ -164,6 +167,7 @@ async fn serve_requests(
         peer: login.peer,
         port: Arc::clone(&login.port),
         allowance: Semaphore::new(ALLOWANCE),
+        waits: RwLock::new(()),
         is_admitting: Cell::new(false),
     };
     let (queue, queued) = mpsc::channel(PIPELINE_COUNT_MAX);
@@ -297,7 +301,9 @@ impl Connection<'_> {
                 }
                 _ => Work::Query(body, login.user()?.clone(), bytes?),
             };
+            let waits = header.key == ApiKey::Fetch || awaits_rebalance(header.key);
             let queued = Queued {
+                wait: waits.then(|| self.waits.try_read().ok()).flatten(),
                 metered,
                 received_at,
                 header,
@@ -319,6 +325,7 @@ impl Connection<'_> {
         let pool = &self.broker.budget.requests;
         match owner {
             Some(owner) if size > self.allowance.available_permits() => {
+                drop(self.waits.write().await);
                 pool.admit(owner).await;
                 Some((None, pool.charge(owner, size)))
             }
@@ -382,6 +389,7 @@ impl Connection<'_> {
                 work,
                 owner,
                 memory,
+                wait,
             } = *next;
             let requests = &self.broker.counters.requests;
             let count =
@@ -432,7 +440,7 @@ impl Connection<'_> {
                         return None;
                     };
                     // These wait for other members, and the groups' share covers their contents.
-                    if !matches!(header.key, ApiKey::JoinGroup | ApiKey::SyncGroup) {
+                    if !awaits_rebalance(header.key) {
                         charge.set(size + body.element_count() * ELEMENT_SIZE);
                     }
                     drop((body, memory));
@@ -459,6 +467,7 @@ impl Connection<'_> {
                     frame
                 }
             };
+            drop(wait);
             count();
             charge.set(frame.memory_size() + frame.copied.capacity() - frame.copied.len());
             let write = frame.write(&mut writer);

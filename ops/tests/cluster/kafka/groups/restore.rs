@@ -6,11 +6,16 @@ use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use kafka_protocol::messages::{MetadataRequest, OffsetForLeaderEpochRequest};
+use kafka_protocol::messages::{
+    DeleteTopicsRequest, MetadataRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest,
+    TxnOffsetCommitRequest,
+};
 use kafka_protocol::records::Record;
 use ringwood_testing::kafka::member::{Member, join, result};
-use ringwood_testing::kafka::{Raw, fetch, record, records, text};
+use ringwood_testing::kafka::transaction::begin;
+use ringwood_testing::kafka::{Raw, create_topic, fetch, record, records, text};
 use ringwood_testing::{Fleet, eventually, tempdir, unused_address};
+use rustix::process::Signal;
 
 use crate::kafka::Brokers;
 
@@ -53,6 +58,16 @@ fn end_of(raw: &mut Raw, version: i16, epoch: i32) -> (i32, i64) {
     (it.leader_epoch, it.end_offset)
 }
 
+/// The epoch must not be returned, because it ended before the offset.
+fn assert_commit_with_epoch_0_counts(member: &mut Member, offset: i64) {
+    member.leader_epoch = 0;
+    member.commit(8, "t", offset).unwrap();
+    let all = OffsetFetchRequest::default().with_group_id(text(member.group));
+    let it = &member.raw.call(7, &all.with_topics(None)).topics[0].partitions[0];
+    assert_eq!(it.committed_offset, offset);
+    assert_eq!(it.committed_leader_epoch, -1);
+}
+
 #[test]
 fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
     let mut brokers = Brokers::start(1, "--kafka-initial-rebalance-delay 0");
@@ -76,10 +91,9 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
     leader_epoch(&brokers);
     assert_eq!(read(&mut raw, 0), Err(Code::FencedLeaderEpoch));
     assert_eq!(end_of(&mut raw, 4, 0), (0, 2));
-    for (version, offset) in [(8, "t=2"), (5, "t=3")] {
-        member.commit(version, "t", 3).unwrap();
-        assert_eq!(member.offsets(), [offset]);
-    }
+    assert_eq!(member.commit(8, "t", 3), Err(Code::OffsetOutOfRange));
+    assert_eq!(member.commit(8, "t", 2), Ok(()));
+    assert_commit_with_epoch_0_counts(&mut member, 3);
 
     let address = unused_address();
     brokers.fleet = Fleet::restore(location, std::slice::from_ref(&address), "--shards 1");
@@ -166,7 +180,30 @@ fn a_producer_skips_the_batches_that_a_recovery_has_lost() {
 }
 
 #[test]
-fn consumers_of_a_deleted_topic_start_again_and_their_commits_do_not_count() {
+fn a_recreated_topic_does_not_inherit_elections_while_a_node_is_silent() {
+    let brokers = Brokers::start(3, "--no-balance");
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 1, 3, &[]);
+    for node in ["n2", "n1"].repeat(3) {
+        brokers.fleet.change(&format!("leader transfer t-0 {node}"));
+    }
+    brokers.fleet.signal("n3", Signal::STOP);
+    eventually("the catalog works, and a slow survey has ended", || {
+        let created = raw.call(7, &create_topic("u", 1, 3, &[])).topics[0].error_code;
+        result(created) == Err(Code::TopicAlreadyExists)
+            && raw.call(9, &MetadataRequest::default()).brokers.len() == 2
+    });
+    let delete = DeleteTopicsRequest::default().with_topic_names(vec![text("t")]);
+    assert_eq!(raw.call(5, &delete).responses[0].error_code, 0);
+    raw.create("t", 1, 3, &[]);
+    let first = leader_epoch(&brokers);
+    brokers.fleet.signal("n3", Signal::CONT);
+    brokers.fleet.await_health();
+    eventually("the epoch is reached", || leader_epoch(&brokers) >= first);
+}
+
+#[test]
+fn consumers_of_a_deleted_topic_start_again_and_their_commits_are_refused() {
     let brokers = Brokers::start(1, "");
     let mut raw = brokers.connect("n1");
     raw.create("t", 1, 1, &[]);
@@ -180,11 +217,21 @@ fn consumers_of_a_deleted_topic_start_again_and_their_commits_do_not_count() {
         assert_eq!(read(&mut raw, old), Err(Code::FencedLeaderEpoch));
         assert_eq!(end_of(&mut raw, 4, old), (0, 0));
     }
+    assert_eq!(alone.commit(8, "t", 1), Err(Code::OffsetOutOfRange));
+    assert_commit_with_epoch_0_counts(&mut alone, 1);
     // Version 5 has no epoch.
-    for (version, offsets) in [(8, &[][..]), (5, &["t=1"])] {
-        alone.commit(version, "t", 1).unwrap();
-        assert_eq!(alone.offsets(), offsets);
-    }
-    member.commit(5, "t", 1).unwrap();
+    assert_eq!(member.commit(5, "t", 1), Err(Code::OffsetOutOfRange));
     assert_eq!(member.offsets(), [""; 0]);
+
+    let end = begin(&brokers.addresses["n1"], "id");
+    let mut commit = TxnOffsetCommitRequest::default().with_group_id(text("h"));
+    (commit.producer_id, commit.producer_epoch) = (end.producer_id, end.producer_epoch);
+    (commit.transactional_id, commit.topics) = (end.transactional_id, vec![<_>::default()]);
+    (commit.topics[0].name, commit.topics[0].partitions) = (text("t"), vec![<_>::default()]);
+    for (epoch, expected) in [(5, Err(Code::IllegalGeneration)), (0, Ok(()))] {
+        let it = &mut commit.topics[0].partitions[0];
+        (it.committed_offset, it.committed_leader_epoch) = (1, epoch);
+        let code = raw.call(3, &commit).topics[0].partitions[0].error_code;
+        assert_eq!(result(code), expected);
+    }
 }
