@@ -22,7 +22,7 @@ use ringwood_core::frame::v2::append::Operation;
 use ringwood_core::id::{GroupId, Nanos, NodeId, Offset};
 use ringwood_core::limits::{APPEND_RECORD_COUNT_MAX, LARGE_FRAGMENT_SIZE};
 use ringwood_core::topology::{CATALOG, CATALOG_NAME};
-use tokio::sync::{Notify, Semaphore, oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 use super::calls::Calls;
 use super::error::Failed;
@@ -82,8 +82,11 @@ struct Batches {
     unsettled: VecDeque<u64>,
     /// The first failure that no flush has reported.
     failure: Option<AppendError>,
-    /// A task waits for the next outcome.
+    /// A flush waits for the next outcome.
     is_watched: bool,
+    /// The costs of the submissions that wait for room, in order. Dropping the sender admits one.
+    waiting: BTreeMap<u64, (usize, oneshot::Sender<()>)>,
+    last_ticket: u64,
 }
 
 /// Records for one log that wait for room in its window.
@@ -95,8 +98,7 @@ pub(super) struct LogQueue {
     batches: Mutex<Batches>,
     /// Its share of the room. It changes only under the lock.
     cost: AtomicUsize,
-    /// Held while a submission waits for room, so that later ones keep their order.
-    turn: Semaphore,
+    has_waiting: AtomicBool,
     settled: Notify,
 }
 
@@ -107,7 +109,7 @@ impl LogQueue {
             is_retired: AtomicBool::new(false),
             batches: Mutex::default(),
             cost: AtomicUsize::new(0),
-            turn: Semaphore::new(1),
+            has_waiting: AtomicBool::new(false),
             settled: Notify::new(),
         }
     }
@@ -163,9 +165,7 @@ impl LogQueue {
         let pending = Pending::waiting(Arc::clone(&last.shared_outcome), last.count);
         last.count += count as u64;
         last.cost += cost;
-        let own = self.cost.load(Ordering::Relaxed);
-        self.cost.store(own + cost, Ordering::Relaxed);
-        shared.room.take(own, cost);
+        shared.room.take(&self.cost, cost);
         last.until = now;
         last.options.conditions.has_attributes |= options.conditions.has_attributes;
         batches.is_used = true;
@@ -181,6 +181,24 @@ impl LogQueue {
         let is_last = batches.list.is_empty();
         batches.listed = !is_last;
         Some((filled?, is_last))
+    }
+}
+
+/// A place among the submissions that wait, and then the room that is reserved for it.
+struct Ticket<'a> {
+    shared: &'a Shared,
+    queue: &'a LogQueue,
+    number: u64,
+    cost: usize,
+}
+
+impl Drop for Ticket<'_> {
+    fn drop(&mut self) {
+        let mut batches = lock(&self.queue.batches);
+        if batches.waiting.remove(&self.number).is_none() {
+            self.shared.room.free(&self.queue.cost, self.cost);
+        }
+        self.shared.admit(self.queue, &mut batches);
     }
 }
 
@@ -251,6 +269,10 @@ impl<T> Drop for Asked<T> {
     }
 }
 
+fn short_hash(name: &str) -> u32 {
+    ringwood_core::frame::sum::crc32c(name.as_bytes()) >> 12
+}
+
 /// What the driver has not seen yet.
 #[derive(Debug, Default)]
 struct Inbox {
@@ -279,6 +301,8 @@ pub(super) struct Shared {
     cluster: RwLock<Arc<Cluster>>,
     settings: Mutex<BTreeMap<NodeId, Settings>>,
     room: Room,
+    /// Hashes of the names that had no log at an append, until a flush reports that. A short hash bounds the set.
+    missed: Mutex<BTreeSet<u32>>,
     stops_on_failure: bool,
 }
 
@@ -300,6 +324,7 @@ impl Shared {
             logs: RwLock::default(),
             settings: Mutex::default(),
             cluster: RwLock::new(Arc::new(cluster)),
+            missed: Mutex::default(),
             room: Room::new(queue_bytes),
             stops_on_failure,
         }
@@ -349,15 +374,11 @@ impl Shared {
         };
         // A submission larger than the limit waits until its log's queue is empty.
         let cost = (size + RECORD_COST).min(self.room.limit);
-        let has_room = || self.room.admits(queue.cost.load(Ordering::Relaxed), cost);
-        let mut turn = None;
-        if queue.turn.available_permits() == 0 || !has_room() {
-            let wait = self.calls.unless_closed(async {
-                let turn = queue.turn.acquire().await;
-                self.until(&queue, |_| has_room()).await;
-                turn
-            });
-            turn = Box::pin(wait).await.ok();
+        let mut ticket = None;
+        if queue.has_waiting.load(Ordering::Relaxed) || !self.room.admits(&queue.cost, cost) {
+            ticket = Box::pin(self.calls.unless_closed(self.reserve(&queue, cost)))
+                .await
+                .ok();
         }
         if self.calls.is_closed() {
             let error = AppendError::NotCommitted(NotCommittedReason::Stopping);
@@ -372,7 +393,7 @@ impl Shared {
             content
         };
         let pushed = queue.push(content, options, size, cost, self);
-        drop(turn);
+        drop(ticket);
         match pushed {
             Ok((pending, must_notify)) => {
                 if must_notify {
@@ -384,29 +405,68 @@ impl Shared {
         }
     }
 
-    /// Waits for a condition that depends on the outcomes of batches.
-    async fn until(&self, queue: &LogQueue, is_met: impl Fn(&Batches) -> bool) {
-        loop {
-            let (settled, freed) = (queue.settled.notified(), self.room.freed.notified());
-            {
-                let mut batches = lock(&queue.batches);
-                if is_met(&batches) {
-                    return;
-                }
-                batches.is_watched = true;
+    async fn reserve<'a>(&'a self, queue: &'a LogQueue, cost: usize) -> Ticket<'a> {
+        let (sender, mut admitted) = oneshot::channel();
+        let ticket = {
+            let batches = &mut *lock(&queue.batches);
+            batches.last_ticket += 1;
+            batches.waiting.insert(batches.last_ticket, (cost, sender));
+            Ticket {
+                shared: self,
+                queue,
+                number: batches.last_ticket,
+                cost,
             }
+        };
+        loop {
+            let freed = self.room.freed.notified();
+            self.admit(queue, &mut lock(&queue.batches));
             tokio::select! {
-                () = settled => {}
+                _ = &mut admitted => return ticket,
                 () = freed => {}
             }
         }
     }
 
-    pub(super) async fn flush(&self, queue: &LogQueue) -> Result<(), AppendError> {
+    /// Reserves room on behalf of those who wait, so that one that is not polled holds up no other.
+    fn admit(&self, queue: &LogQueue, batches: &mut Batches) {
+        while let Some(first) = batches.waiting.first_entry()
+            && self.room.admits(&queue.cost, first.get().0)
+        {
+            self.room.take(&queue.cost, first.remove().0);
+        }
+        (queue.has_waiting).store(!batches.waiting.is_empty(), Ordering::Relaxed);
+    }
+
+    /// The queue for an append.
+    pub(super) fn log_to_append(&self, name: &str) -> Option<Arc<LogQueue>> {
+        let queue = self.log(name);
+        if queue.is_none() {
+            lock(&self.missed).insert(short_hash(name));
+        }
+        queue
+    }
+
+    pub(super) async fn flush(&self, name: &str) -> Result<(), AppendError> {
+        let unknown = AppendError::NotCommitted(NotCommittedReason::UnknownLog);
+        let was_missed = || lock(&self.missed).remove(&short_hash(name));
+        let queue = &self
+            .log(name)
+            .ok_or(unknown)
+            .inspect_err(|_| _ = was_missed())?;
         let last = lock(&queue.batches).last_number;
-        let is_done = |it: &Batches| it.unsettled.front().is_none_or(|first| *first > last);
-        self.until(queue, is_done).await;
-        lock(&queue.batches).failure.take().map_or(Ok(()), Err)
+        loop {
+            let settled = {
+                let mut batches = lock(&queue.batches);
+                if batches.unsettled.front().is_none_or(|it| *it > last) {
+                    let failure = was_missed().then_some(unknown).or(batches.failure.take());
+                    return failure.map_or(Ok(()), Err);
+                }
+                batches.is_watched = true;
+                queue.settled.notified()
+            };
+            settled.await;
+        }
     }
 
     /// Sends a command to the driver, and returns its token. If the driver has ended, the command and its reply
@@ -519,15 +579,16 @@ impl Shared {
     pub(super) fn settle(&self, queue: &LogQueue, batch: &Filling, outcome: Outcome) {
         batch.shared_outcome.settle(outcome);
         let mut batches = lock(&queue.batches);
-        if outcome.offset().is_none() && batch.count > 0 && batches.failure.is_none() {
+        // `next_sequence` asks with the highest sequence.
+        let is_append = batch.count > 0 && batch.options.sequencing.sequence < u64::MAX;
+        if outcome.offset().is_none() && is_append && batches.failure.is_none() {
             let first = Pending::waiting(Arc::clone(&batch.shared_outcome), 0);
             batches.failure = first.error_for(batch.count);
         }
         let at = batches.unsettled.iter().position(|it| *it == batch.number);
         batches.unsettled.remove(at.expect("it had no outcome"));
-        let own = queue.cost.load(Ordering::Relaxed) - batch.cost;
-        queue.cost.store(own, Ordering::Relaxed);
-        self.room.free(own, batch.cost);
+        self.room.free(&queue.cost, batch.cost);
+        self.admit(queue, &mut batches);
         if std::mem::take(&mut batches.is_watched) {
             queue.settled.notify_waiters();
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use tokio::sync::Notify;
 
-/// In its methods, `own` is what the log holds apart from the `cost` in question. All sizes are bytes.
+/// In its methods, `own` is what the log holds. The caller of `take` or `free` has the log's lock. All sizes are bytes.
 #[derive(Debug, Default)]
 pub(super) struct Room {
     pub(super) limit: usize,
@@ -27,22 +27,23 @@ impl Room {
     }
 
     /// Threads that ask at the same time can each exceed the bounds by one submission.
-    pub(super) fn admits(&self, own: usize, cost: usize) -> bool {
-        let used = self.used.load(Relaxed);
+    pub(super) fn admits(&self, own: &AtomicUsize, cost: usize) -> bool {
+        let (used, own) = (self.used.load(Relaxed), own.load(Relaxed));
         used + cost <= self.limit
             || own + cost <= self.limit
                 && used + own * self.log_count.load(Relaxed) < 2 * self.limit
     }
 
-    pub(super) fn take(&self, own: usize, cost: usize) {
+    pub(super) fn take(&self, own: &AtomicUsize, cost: usize) {
         self.used.fetch_add(cost, Relaxed);
-        if own == 0 {
+        own.store(own.load(Relaxed) + cost, Relaxed);
+        if own.load(Relaxed) == cost {
             self.log_count.fetch_add(1, Relaxed);
         }
     }
 
-    pub(super) fn free(&self, own: usize, cost: usize) {
-        if own == 0 {
+    pub(super) fn free(&self, own: &AtomicUsize, cost: usize) {
+        if own.fetch_sub(cost, Relaxed) == cost {
             self.log_count.fetch_sub(1, Relaxed);
         }
         if self.used.fetch_sub(cost, Relaxed) >= 2 * self.limit {
@@ -57,8 +58,9 @@ mod tests {
     fn logs_that_stall_one_after_another_leave_room_within_twice_the_limit() {
         let room = super::Room::new(8 << 20);
         let fill = |_| {
-            let fitting = (0..).step_by(1024).take_while(|it| room.admits(*it, 1024));
-            fitting.map(|own| room.take(own, 1024)).count()
+            let own = 0.into();
+            let fitting = (0..).take_while(|_| room.admits(&own, 1024));
+            fitting.inspect(|_| room.take(&own, 1024)).count()
         };
         let kibibytes = Vec::from_iter((0..1000).map(fill));
         assert!(kibibytes[0] == 8192 && kibibytes[1] > 2048 && kibibytes[150] > 0);

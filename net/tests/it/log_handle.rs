@@ -149,7 +149,9 @@ async fn a_log_has_batches_fenced_trims_a_flush_and_streams() {
     let client = cluster.connect().await.unwrap();
     for (name, compacts) in [("plain", false), ("compacted", true)] {
         let (log, options) = (client.log(name), LogOptions::default().compact(compacts));
+        let missing = client.log(name).append("early").await.unwrap_err();
         log.create_if_missing_with(options).await.unwrap();
+        assert_eq!(log.flush().await, Err(missing));
         let (old, new) = (log.fence(1).await.unwrap(), log.fence(2).await.unwrap());
         let batch = Batch::new(["a", "b", "c"].map(|it| Record::new(it).with_key(it))).if_end(0);
         let stored = new.enqueue_batch(batch.clone()).await;
@@ -168,12 +170,15 @@ async fn a_log_has_batches_fenced_trims_a_flush_and_streams() {
 }
 
 #[tokio::test]
-async fn a_log_with_a_full_queue_does_not_hold_up_another() {
+async fn neither_a_full_log_nor_a_paused_caller_holds_up_another() {
     let (cluster, _dir) = start();
     let client = cluster.connect().await.unwrap();
     client.log("b").create_if_missing().await.unwrap();
     // The client's task does not run meanwhile, so no record gets its outcome.
     let enqueue = |log| client.enqueue(log, vec![0; 100_000]).now_or_never();
     while enqueue("a").is_some() {}
+    let mut paused = client.enqueue("a", vec![0; 100_000]).boxed();
+    assert!((&mut paused).now_or_never().is_none());
     assert_eq!(enqueue("b").unwrap().await.offset(), Some(0));
+    client.log("a").append("later").await.unwrap();
 }
