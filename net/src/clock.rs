@@ -28,7 +28,7 @@ pub fn date() -> UnixSeconds {
 /// Seconds to add to the wall clock. All nodes of a process share that clock.
 static CORRECTION: AtomicI64 = AtomicI64::new(0);
 
-/// The date by which certificates are checked: that of a node's peers, if they show its own to be wrong.
+/// The date for certificates and catalog entries: that of a node's peers, if they show its own to be wrong.
 #[doc(hidden)]
 #[must_use]
 pub fn agreed_date() -> UnixSeconds {

@@ -26,7 +26,8 @@ impl Control {
         id: u64,
         action: Action,
     ) -> Result<Result<Outcome, Refusal>, CallError> {
-        let mut entry = self.catalog().entry(id, clock::date(), action);
+        // Kafka's epochs follow this date, so one wrong clock must not set it.
+        let mut entry = self.catalog().entry(id, clock::agreed_date(), action);
         entry.by = by;
         let record = entry.encode();
         if record.len() > RECORD_SIZE_MAX {
