@@ -160,6 +160,7 @@ impl Catalog {
                 }
             }
             GraceChange::End(period) => grace.ended = period.clamp(grace.ended, grace.began),
+            GraceChange::Age(period, age) => _ = grace.ages.insert(period, age),
             GraceChange::Hold(logs) => {
                 for (group, held) in logs {
                     // The report of a log's leader can arrive after the log is deleted.
@@ -169,6 +170,7 @@ impl Catalog {
                 }
             }
         }
+        grace.ages.retain(|period, _| *period > grace.ended);
         self.topology.revision += 1;
     }
 

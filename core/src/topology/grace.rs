@@ -1,7 +1,8 @@
 //! Delays deletions in the archive after a start of all nodes, because every copy of a cluster begins so.
 //!
 //! A *run* lasts from one such start to the next, and begins with a grace period. A period is named by the
-//! time at which it began, in seconds since 1970. Those times ascend, whatever the clocks do.
+//! time at which it began, in seconds since 1970. Those times ascend, whatever the clocks do. Only running time
+//! ends a period, because the wall clocks of a copy may all be wrong.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::id::GroupId;
 
 const DEFAULT_SECONDS: u64 = 3 * 86_400;
+/// While deletions wait, the run's age is committed when it has grown by a quarter, or by this many seconds.
+const AGE_STEP_MAX: u64 = 60;
 /// With deletions from more periods, the latest of a log wait for the present period.
 const PERIOD_COUNT_MAX: usize = 256;
 
@@ -22,6 +25,8 @@ pub struct Grace {
     /// The period of this run, and the last that has ended.
     pub began: u64,
     pub ended: u64,
+    /// The seconds that each run is known to have lasted, until its period ends.
+    pub(crate) ages: BTreeMap<u64, u64>,
     /// The bytes that wait, and the [`Held::end`] that was reached in each period.
     pub logs: BTreeMap<GroupId, (u64, BTreeMap<u64, u64>)>,
 }
@@ -51,6 +56,8 @@ pub enum GraceChange {
     },
     /// Ends this period and all earlier ones.
     End(u64),
+    /// The run with this period has lasted this many seconds.
+    Age(u64, u64),
     Hold(Vec<(GroupId, Held)>),
 }
 
@@ -81,15 +88,20 @@ impl Grace {
         ends.and_then(Iterator::last).map_or(0, |it| *it.1)
     }
 
-    /// The latest period that should end now. The present one goes by the run's `age` on monotonic clocks,
-    /// because the wall clocks of a copy may all jump after its start.
+    /// What to commit at this age of the run, in seconds.
     #[must_use]
-    pub fn due(&self, age: u64, time: u64) -> Option<u64> {
-        let periods = self.logs.values().flat_map(|it| it.1.keys().copied());
-        let old =
-            periods.filter(|it| *it < self.began && time.saturating_sub(*it) >= self.seconds());
-        let present = (age >= self.seconds()).then_some(self.began);
-        present.or_else(|| old.max()).filter(|it| *it > self.ended)
+    pub fn due(&self, age: u64) -> Option<GraceChange> {
+        self.waiting()?;
+        let (earlier, mut sum) = (self.ages.range(..self.began).rev(), 0);
+        for (period, age) in [(&self.began, &age)].into_iter().chain(earlier) {
+            sum += age;
+            if sum >= self.seconds() {
+                return Some(GraceChange::End(*period));
+            }
+        }
+        let known = self.ages.get(&self.began).copied().unwrap_or(0);
+        let is_due = age >= known + (known / 4).clamp(1, AGE_STEP_MAX);
+        (is_due && !self.logs.is_empty()).then_some(GraceChange::Age(self.began, age))
     }
 
     #[must_use]

@@ -141,23 +141,12 @@ impl Control {
     /// Joins the run, and as the catalog's leader ends the grace periods.
     async fn keep_grace(&self) {
         let due = || {
-            let (catalog, age) = (
-                self.catalog(),
-                self.leading.get().and(self.archive.run_age())?,
-            );
-            let dates = self
-                .shared
-                .clocks
-                .dates(&catalog.topology().logs.get(&CATALOG)?.voters)?;
-            catalog
-                .require_archive()
-                .ok()?
-                .grace
-                .due(age.as_secs(), dates.earliest / 1000)
+            let age = self.leading.get().and(self.archive.run_age())?.as_secs();
+            self.catalog().require_archive().ok()?.grace.due(age)
         };
         loop {
             let _ = self.join_run().await;
-            if let Some(change) = due().map(GraceChange::End) {
+            if let Some(change) = due() {
                 let _ = self
                     .propose(clock::random_u64(), Action::Grace(change))
                     .await;

@@ -50,16 +50,17 @@ fn each_start_delays_new_deletions_and_none_that_wait_already() {
         cluster.commit(Action::Grace(it)).unwrap();
         cluster.state().require_archive().unwrap().grace.clone()
     };
-    // All nodes start daily, and then trim one more record.
+    // All nodes start daily, and then trim one more record. Their clocks jump by a week each time.
     for day in 1..10 {
-        let (after, time) = ((day - 1) * DAY, day * DAY);
+        let (after, time) = ((day - 1) * 7 * DAY, day * 7 * DAY);
         let begin = GraceChange::Begin { after, time };
         assert_eq!(change(begin.clone()), change(begin));
         let held = Held { bytes: 1, end: day };
-        let grace = change(GraceChange::Hold(vec![(GroupId(1), held)]));
-        assert!(grace.due(0, u64::MAX) < Some(time), "a wall clock ends it");
-        assert_eq!(grace.due(3 * DAY, 0), Some(time));
-        let grace = change(GraceChange::End(grace.due(0, time).unwrap_or(0)));
-        assert_eq!(grace.permit(GroupId(1)).end, day.saturating_sub(3));
+        let mut grace = change(GraceChange::Hold(vec![(GroupId(1), held)]));
+        assert_eq!(grace.due(3 * DAY), Some(GraceChange::End(time)));
+        while let Some(next) = grace.due(DAY) {
+            grace = change(next);
+        }
+        assert_eq!(grace.permit(GroupId(1)).end, day.saturating_sub(2));
     }
 }
