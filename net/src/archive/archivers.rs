@@ -31,6 +31,8 @@ const DESCRIPTION_PAUSE: Duration = Duration::from_secs(60);
 struct Uploader {
     archiver: Archiver,
     described: Option<Description>,
+    /// The store may have kept an earlier one, because of a grace period.
+    is_provisional: bool,
     /// A new start alone waits until then.
     describe_at: Instant,
 }
@@ -116,13 +118,16 @@ impl Uploader {
         Self {
             archiver: Archiver::new(OBJECT_SIZE),
             described: None,
+            is_provisional: false,
             describe_at: Instant::now(),
         }
     }
 
     fn wants_description(&self, tier: &Tier, level: Level) -> bool {
         let is_outdated = |it: &Description| {
-            it.log != tier.log || it.start != tier.start() && Instant::now() >= self.describe_at
+            it.log != tier.log
+                || self.is_provisional && tier.permit.end == u64::MAX
+                || it.start != tier.start() && Instant::now() >= self.describe_at
         };
         level >= Level::V4 && self.described.as_ref().is_none_or(is_outdated)
     }
@@ -131,8 +136,12 @@ impl Uploader {
         let (tier, mut result) = (&host.tier, Ok(()));
         if self.wants_description(tier, host.service.topology().level) {
             let (log, start) = (Arc::clone(&tier.log), tier.start());
-            let new = Description { log, start };
+            let topology = host.service.topology();
+            let archive = (topology.archive.as_ref()).filter(|_| topology.level >= Level::V5);
+            let claim = archive.and_then(|it| Some(it.claims.last()?.number));
+            let new = Description { log, start, claim };
             result = host.describe(&new).await.map_err(Error::Request);
+            self.is_provisional = tier.permit.end < u64::MAX || result.is_err();
             if result.is_ok()
                 && self
                     .described

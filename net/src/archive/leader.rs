@@ -22,6 +22,9 @@ pub struct Description {
     pub log: Arc<Log>,
     /// The log's start is at least this.
     pub start: u64,
+    /// The number of the writer's newest claim, from level 5 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<u64>,
 }
 
 pub(super) struct Leader {
@@ -42,6 +45,7 @@ impl Leader {
         Ok(folder.ok_or("the archive has been replaced")?)
     }
 
+    /// A new description can hide records from a restore, so it waits like a deletion.
     pub(super) async fn describe(&self, it: &Description) -> Result<(), String> {
         self.service.check_claim().await?;
         let (folder, json) = (
@@ -49,6 +53,9 @@ impl Leader {
             serde_json::to_vec(it).expect("plain data"),
         );
         let group = self.tier.group;
+        if self.tier.permit.end < u64::MAX && folder.has(folder.description(group)).await? {
+            return Ok(());
+        }
         (self.service)
             .write(&folder, group, folder.description(group), json)
             .await

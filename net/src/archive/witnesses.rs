@@ -97,9 +97,12 @@ impl Service {
             return folder.claims().await.map(|_| false);
         }
         let is_new = link.end > tier.pending.start;
-        if is_new && tier.is_majority(&[self.setup.me]) {
-            // No other replica would notice a wrong store.
-            self.compare(folder, path, size, true).await?;
+        // No other replica would notice a wrong store.
+        if is_new
+            && tier.is_majority(&[self.setup.me])
+            && !self.compare(folder, path, size, true).await?
+        {
+            return Err(format!("no other node finds {}/{path}", folder.location));
         }
         let mut unasked = tier.voters.concat();
         unasked.retain(|it| *it != self.setup.me);
@@ -137,37 +140,40 @@ impl Service {
     pub(super) async fn find_and_compare(&self, path: &str, size: u64) -> Result<(), String> {
         let folder = self.folder().await?;
         let own = folder.has_whole(path, size).await?;
-        self.compare(&folder, path, size, own).await
+        self.compare(&folder, path, size, own).await.map(drop)
     }
 
     /// Fails if most nodes that answer disagree with this node about an object. That becomes its
-    /// [`difference`](super::Standing::difference).
+    /// [`difference`](super::Standing::difference), which only an answer ends. Returns false if all others are silent.
     pub(super) async fn compare(
         &self,
         folder: &Folder,
         path: &str,
         size: u64,
         own: bool,
-    ) -> Result<(), String> {
+    ) -> Result<bool, String> {
         let me = self.setup.me;
         let mut nodes =
             Vec::from_iter(self.topology().nodes.keys().copied().filter(|it| *it != me));
         // Different nodes ask different others.
         nodes.sort_by_key(|it| it.0.wrapping_sub(me.0));
         nodes.truncate(WITNESS_COUNT_MAX);
+        let mut is_witnessed = nodes.is_empty();
         let ask = |node| self.agrees(node, folder, path, size, own);
         let (mut answers, mut lead) = (FuturesUnordered::from_iter(nodes.into_iter().map(ask)), 0);
         while lead < answers.len().cast_signed()
             && let Ok(Some(answer)) = timeout(SILENCE_MAX, answers.next()).await
         {
+            is_witnessed |= answer.is_some();
             lead += answer.map_or(0, |agrees| if agrees { 1 } else { -1 });
         }
         let difference = &mut lock(&self.setup.standing).difference;
-        if lead >= 0 {
+        if lead >= 0 && (is_witnessed || difference.is_none()) {
             difference.take_if(|it| it.0 == path);
-            return Ok(());
+            return Ok(is_witnessed);
+        } else if is_witnessed {
+            *difference = Some((path.into(), size));
         }
-        *difference = Some((path.into(), size));
         Err(format!(
             "the other nodes find another store at {}; check the mounts, links and addresses that lead there",
             folder.location

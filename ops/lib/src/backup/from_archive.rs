@@ -100,9 +100,10 @@ async fn describe(
         // A corrupt one must not hide the others.
         Ok::<_, Failure>(it.ok().map(|it| (it.log.name.clone(), (group, it))))
     });
-    let all: Vec<_> = reads.buffered(READ_COUNT_MAX).try_collect().await?;
+    let mut all: Vec<_> = reads.buffered(READ_COUNT_MAX).try_collect().await?;
     let described = BTreeSet::from_iter(all.iter().flatten().map(|it| it.1.0.0.to_string()));
-    // A later group replaces a deleted log with the same name.
+    // Of the logs with one name, the last owner's counts, and of those the later group.
+    all.sort_by_key(|it| it.as_ref().map(|(_, (_, it))| it.claim));
     let mut all = BTreeMap::from_iter(all.into_iter().flatten());
     if let Some(log) = all.remove(name) {
         return Ok(vec![log]);

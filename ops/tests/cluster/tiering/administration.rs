@@ -162,7 +162,19 @@ fn after_a_start_only_new_objects_are_deleted_until_the_grace_period_ends() {
         .map(|it| archive.join(it).metadata().unwrap().len());
     let size = sizes.sum::<u64>().to_string();
     assert_eq!(fleet.json("status")["archive_waiting_bytes"], size);
+    let description = archive
+        .list(".")
+        .into_iter()
+        .find(|it| it.ends_with("/names/1"));
+    let description = archive.join(description.unwrap());
+    let starts_at_3 = || {
+        std::fs::read_to_string(&description)
+            .unwrap()
+            .contains("\"start\":3")
+    };
+    assert!(!starts_at_3());
     fleet.run("cluster set --archive-grace 1s");
+    eventually("the new start is stored", starts_at_3);
     eventually("the others go", || objects(&archive, ".").is_empty());
 }
 
@@ -212,6 +224,24 @@ fn a_node_that_finds_a_copy_of_the_archive_or_none_hands_over_its_tiered_logs() 
     assert_ne!(fleet.json("log describe a")["leader"], next);
     assert_eq!(fleet.run("read a"), "1\n2\n3\n");
     assert_eq!(objects(&empty, "."), [""; 0]);
+}
+
+#[test]
+fn a_log_with_one_replica_frees_nothing_while_the_other_nodes_are_silent() {
+    let fleet = Fleet::start(3, "--logs b --shards 1");
+    fleet.set_archive(fleet.dir("archive").url());
+    fleet.run(&format!("log create a --replicas 1 {TIERED}"));
+    archive_line(&fleet, "1");
+    let leader = fleet.json("log describe a")["leader"].clone();
+    let others = || NODES.into_iter().filter(|it| leader != *it);
+    others().for_each(|it| fleet.signal(it, Signal::STOP));
+    fleet.feed("append a", "2\n");
+    eventually("the alarm", || {
+        let status = feed(&mut fleet.command("status --timeout 2s"), b"");
+        String::from_utf8_lossy(&status.stdout).contains("no other node finds")
+    });
+    others().for_each(|it| fleet.signal(it, Signal::CONT));
+    fleet.await_eviction("a");
 }
 
 fn truncate(path: &Path) {
@@ -266,6 +296,12 @@ fn a_restore_from_an_archive_follows_its_last_owner_and_reports_a_corrupt_end() 
     });
     copy(&archive, &lost);
     let folder = replaced.trim_start_matches("./").split('/').next().unwrap();
+    // The old owner could have left a later log with the same name.
+    let names = lost.join(folder).join("names");
+    let mut other: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(names.join("1")).unwrap()).unwrap();
+    other["claim"] = 2.into();
+    std::fs::write(names.join("9"), other.to_string()).unwrap();
     let restore = format!(
         "backup restore-log {} a --from-archive --id {folder}",
         lost.url()
