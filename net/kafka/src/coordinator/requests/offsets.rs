@@ -1,8 +1,10 @@
 //! OffsetCommit, OffsetFetch and OffsetDelete.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use kafka_protocol::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
@@ -15,6 +17,8 @@ use kafka_protocol::messages::offset_fetch_response::{
 };
 use kafka_protocol::messages::{OffsetCommitResponse, OffsetDeleteResponse, OffsetFetchResponse};
 use ringwood_core::id::GroupId;
+use ringwood_core::topology::Log;
+use tokio::time::timeout;
 
 use super::owner;
 use crate::cluster::epochs::is_lost;
@@ -29,6 +33,9 @@ use crate::wire::{Code, code, text};
 
 /// Kafka's default limit for the text that is committed with an offset.
 const METADATA_SIZE_MAX: usize = 4096;
+
+/// A commit does not wait longer for a partition's end.
+const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Coordinator {
     /// The log of a partition whose offsets the user may fetch (`Describe`) or change (`Read`).
@@ -148,6 +155,29 @@ impl Coordinator {
         results
     }
 
+    /// Epoch 0 may mean none. But after a cut, an offset beyond the log's end shows that it is a real epoch.
+    async fn take_beyond_end(
+        &self,
+        commits: &mut BTreeMap<Partition, Committed>,
+    ) -> BTreeSet<Partition> {
+        let (topology, client) = (self.cluster.topology(), self.cluster.client());
+        let checks = commits.iter().filter_map(|(partition, it)| {
+            let is_doubtful =
+                |log: &&Arc<Log>| it.leader_epoch == Some(0) && is_lost(log, 0, it.offset);
+            let log = topology.logs.get(&it.log).filter(is_doubtful)?;
+            Some(async move {
+                let end = timeout(END_TIMEOUT, client.end_offset(&log.name))
+                    .await
+                    .ok()?
+                    .ok()?;
+                (end.cast_signed() < it.offset).then(|| partition.clone())
+            })
+        });
+        let beyond = BTreeSet::from_iter(join_all(checks).await.into_iter().flatten());
+        commits.retain(|it, _| !beyond.contains(it));
+        beyond
+    }
+
     pub(super) async fn commit_offsets(
         &self,
         user: &User,
@@ -157,8 +187,9 @@ impl Coordinator {
     ) -> OffsetCommitResponse {
         let mut outdated = BTreeSet::new();
         let commit = async |mut commits| {
+            outdated = self.take_beyond_end(&mut commits).await;
             let commit = |it: &mut Groups| {
-                outdated = self.take_outdated(it, caller, &mut commits);
+                outdated.extend(self.take_outdated(it, caller, &mut commits));
                 it.commit(&owner(user), caller, commits, Instant::now())
             };
             match self.with(commit).await {

@@ -61,6 +61,7 @@ fn end_of(raw: &mut Raw, version: i16, epoch: i32) -> (i32, i64) {
 /// The epoch must not be returned, because it ended before the offset.
 fn assert_commit_with_epoch_0_counts(member: &mut Member, offset: i64) {
     member.leader_epoch = 0;
+    assert_eq!(member.commit(8, "t", 99), Err(Code::OffsetOutOfRange));
     member.commit(8, "t", offset).unwrap();
     let all = OffsetFetchRequest::default().with_group_id(text(member.group));
     let it = &member.raw.call(7, &all.with_topics(None)).topics[0].partitions[0];
