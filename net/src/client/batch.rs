@@ -158,7 +158,7 @@ impl Client {
 
     /// Like [`enqueue`](Self::enqueue), for a record with attributes.
     pub async fn enqueue_message(&self, log: &str, message: Message) -> Pending {
-        self.enqueue_in(self.shared().log(log), &mut [message])
+        self.enqueue_in(self.shared().log_to_append(log), &mut [message])
             .await
     }
 
@@ -184,7 +184,8 @@ impl Client {
 
     /// Queues a batch, waiting only for queue space, so that several can be in flight. Cancel safe.
     pub async fn enqueue_batch(&self, log: &str, batch: Batch) -> PendingBatch {
-        self.enqueue_batch_in(self.shared().log(log), batch).await
+        self.enqueue_batch_in(self.shared().log_to_append(log), batch)
+            .await
     }
 
     pub(super) async fn enqueue_batch_in(

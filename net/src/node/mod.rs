@@ -233,7 +233,7 @@ impl Node {
         self.control.shared.leaderships.watch()
     }
 
-    /// If the node stopped because the cluster was recovered without it, or because a peer knows an earlier
+    /// If the node stopped because it was removed, because the cluster was recovered without it, or because a peer knows an earlier
     /// directory under its name: the explanation. Its failure is then [`NodeFailure::Vanished`].
     #[must_use]
     pub fn exclusion(&self) -> Option<&str> {
@@ -269,14 +269,27 @@ impl Node {
         self.threads.begin_stop();
     }
 
-    /// Waits until the node has failed, or has stopped after [`begin_stop`](Self::begin_stop). Drop the
+    /// Waits until the node has failed, is removed from its cluster, or has stopped after [`begin_stop`](Self::begin_stop). Drop the
     /// node before you start it again. Cancel safe. It needs tokio's timers.
     ///
     /// # Errors
     /// The failure. Only the first caller gets its cause, and others get [`NodeFailure::Vanished`]. For that
     /// error, also see [`exclusion`](Self::exclusion).
     pub async fn stopped(&self) -> Result<(), NodeFailure> {
-        self.threads.ended().await
+        let mut topology = self.watch_topology();
+        let removed = async {
+            topology
+                .wait_for(|it| !it.nodes.contains_key(&self.id))
+                .await
+                .is_ok()
+        };
+        tokio::select! {
+            ended = self.threads.ended() => ended,
+            true = removed => {
+                let _ = self.control.shared.exclusion.set("this node was removed from the cluster".into());
+                Err(NodeFailure::Vanished)
+            }
+        }
     }
 
     /// Like [`stopped`](Self::stopped), but blocks the thread.

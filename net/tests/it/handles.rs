@@ -6,8 +6,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
+use ringwood_net::client::admin::Change;
 use ringwood_net::client::{CatalogError, ReadMode};
-use ringwood_net::{Batch, Client, Node};
+use ringwood_net::{Batch, Client, ClusterOptions, Node};
 use ringwood_testing::{HANG_TIMEOUT, eventually, skip_journal_fill, tempdir, unused_address};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
@@ -98,6 +99,30 @@ fn dropped_calls_leave_no_memory_task_request_or_lease() {
     drop(held.unwrap());
     // This would wait for a fetch that was not cancelled.
     (runtime.block_on(async { timeout(HANG_TIMEOUT, client.close()).await })).unwrap();
+}
+
+#[tokio::test]
+async fn a_supervisor_learns_of_its_nodes_removal() {
+    let (dir, node_count) = (tempdir(), 4);
+    let cluster = ringwood_testing::embed(
+        dir.path(),
+        ClusterOptions {
+            node_count,
+            ..<_>::default()
+        },
+    );
+    let (client, node) = (
+        cluster.connect().await.unwrap(),
+        cluster.nodes()[3].as_ref().unwrap(),
+    );
+    let removal = Change::RemoveMembers(vec![node.name().into()]);
+    while timeout(Duration::from_secs(1), node.stopped())
+        .await
+        .is_err()
+    {
+        let _ = client.apply(&removal).await;
+    }
+    assert!(node.exclusion().unwrap().contains("removed"));
 }
 
 #[tokio::test]

@@ -33,8 +33,7 @@ pub use self::record::Record;
 use super::admin::{Check, LogOptions};
 use super::queue::LogQueue;
 use super::{
-    AppendError, Batch, CatalogError, Client, FetchError, Message, NotCommittedReason, Pending,
-    PendingBatch, ReadMode,
+    AppendError, Batch, CatalogError, Client, FetchError, Message, Pending, PendingBatch, ReadMode,
 };
 use crate::threading::lock;
 
@@ -88,6 +87,7 @@ impl Log {
     pub async fn create_if_missing_with(&self, options: LogOptions) -> Result<bool, CatalogError> {
         // Logs keep working while the catalog has no quorum, so a program must be able to start then.
         let _ = self.client.refresh().await;
+        self.client.shared().calls.require_open().await?;
         let cluster = self.client.cluster();
         if cluster.logs.iter().any(|it| it.name == self.name()) {
             return Ok(false);
@@ -133,7 +133,7 @@ impl Log {
         let mut queue = self.queue();
         if queue.is_none() {
             self.discover().await;
-            queue = self.queue();
+            queue = self.client.shared().log_to_append(&self.name);
         }
         let first = self.client.enqueue_in(queue, &mut messages).await;
         PendingAppend(PendingBatch { first, count: 1 })
@@ -150,10 +150,12 @@ impl Log {
 
     /// Like [`enqueue`](Self::enqueue), for a batch.
     pub async fn enqueue_batch(&self, batch: Batch) -> PendingAppend {
-        if self.queue().is_none() {
+        let mut queue = self.queue();
+        if queue.is_none() {
             self.discover().await;
+            queue = self.client.shared().log_to_append(&self.name);
         }
-        PendingAppend(self.client.enqueue_batch_in(self.queue(), batch).await)
+        PendingAppend(self.client.enqueue_batch_in(queue, batch).await)
     }
 
     /// Waits until every record that the client has queued for this log has its outcome. Cancel safe.
@@ -163,9 +165,7 @@ impl Log {
     /// so tasks that share a log should await their own appends. A log that is created again starts afresh.
     pub async fn flush(&self) -> Result<(), AppendError> {
         self.discover().await;
-        let unknown = AppendError::NotCommitted(NotCommittedReason::UnknownLog);
-        let queue = self.queue().ok_or(unknown)?;
-        self.client.shared().flush(&queue).await
+        self.client.shared().flush(&self.name).await
     }
 
     /// Locks out the writers with a lower token, and returns a handle whose appends and trims carry this one.
@@ -194,7 +194,7 @@ impl Log {
     }
 
     /// Reads the records in a range of offsets, such as `5..10`, `5..` or `..`. A range without a start
-    /// begins at the oldest record kept.
+    /// begins at the oldest record kept, so it is empty if a trim passes its end before the first record is read.
     ///
     /// The reader includes every append acknowledged before this call, and does not wait for later ones. It
     /// stops before the oldest open Kafka transaction.
@@ -214,7 +214,8 @@ impl Log {
     /// Like [`tail`](Self::tail), but reads the replica of the client's [own node](crate::Node::client_builder),
     /// or else any replica. It returns only committed records, but can lag without bound.
     ///
-    /// For a read barrier, get the [`end_offset`](Self::end_offset), and wait until the tail has reached it.
+    /// For a read barrier, get the [`end_offset`](Self::end_offset), and call [`Tail::next_batch`] until
+    /// [`Tail::offset`] has reached it.
     pub fn tail_local(&self, from: u64) -> Tail {
         Tail::new(self.clone(), from, ReadMode::AnyReplica)
     }
@@ -248,10 +249,11 @@ impl Log {
     }
 
     /// Asks the catalog about an unknown name, because another client may just have created the log.
-    async fn discover(&self) {
-        if self.client.group(&self.name).is_none() {
-            // If this fails, the caller's request reports an unknown log.
-            let _ = Box::pin(self.client.refresh()).await;
+    /// If that fails, the caller's request reports an unknown log.
+    async fn discover(&self) -> Option<CatalogError> {
+        match self.client.group(&self.name) {
+            Some(_) => None,
+            None => Box::pin(self.client.refresh()).await.err(),
         }
     }
 }

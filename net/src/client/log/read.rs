@@ -12,7 +12,7 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use ringwood_core::client::Isolation;
 
 use super::{Log, Record};
-use crate::client::{FetchError, ReadMode, Start, StoredMessage};
+use crate::client::{CatalogError, FetchError, ReadMode, Start, StoredMessage};
 use crate::threading::lock;
 
 /// The result of one read, and the offset of the next.
@@ -30,8 +30,9 @@ impl Tail {
         let mut cursor = log.client.cursor(&log.name, from, Isolation::Committed);
         cursor.mode = mode;
         let fetches = stream::unfold((log, cursor), |(log, mut cursor)| async move {
-            log.discover().await;
-            Some(((cursor.follow().await, cursor.offset()), (log, cursor)))
+            // Without the catalog's majority, an unknown log may exist.
+            while let Some(CatalogError::Unavailable(_)) = log.discover().await {}
+            Some(((cursor.advance().await, cursor.offset()), (log, cursor)))
         });
         Self(Reader::new(from, fetches.boxed()))
     }
@@ -51,12 +52,19 @@ impl Tail {
         Ok(self.0.next().await?.expect("a tail has no end"))
     }
 
-    /// Waits for a record, and returns all that have arrived with it. Cancel safe.
+    /// Waits until the [offset](Self::offset) advances, and returns the records up to there. There are none if it has
+    /// passed only aborted transactions, their markers or compacted records. Cancel safe.
     ///
     /// # Errors
     /// As for [`next`](Self::next).
     pub async fn next_batch(&mut self) -> Result<Vec<Record>, FetchError> {
-        Ok(self.0.next_batch().await?.expect("a tail has no end"))
+        let offset = self.offset();
+        poll_fn(|cx| match self.0.poll_fill(cx) {
+            Poll::Pending if self.offset() > offset => Poll::Ready(Ok(())),
+            polled => polled,
+        })
+        .await?;
+        Ok(self.0.fetched.drain(..).map(Record::from_stored).collect())
     }
 }
 

@@ -115,8 +115,19 @@ impl Cursor {
     /// Waits for the next records, through any outage.
     pub async fn follow<T: Decode>(&mut self) -> Result<Vec<T>, FetchError> {
         loop {
+            match self.advance().await? {
+                records if records.is_empty() => {}
+                records => return Ok(records),
+            }
+        }
+    }
+
+    /// Like `follow`, but it also returns after offsets without a record.
+    pub(in crate::client) async fn advance<T: Decode>(&mut self) -> Result<Vec<T>, FetchError> {
+        let from = self.from;
+        loop {
             let error = match self.step().await {
-                Ok(records) if records.is_empty() => {
+                Ok(records) if records.is_empty() && self.from == from => {
                     // The replica is behind this cursor.
                     if self.is_local() && matches!(self.step, Step::ConfirmEnd) {
                         tokio::time::sleep(RETRY).await;
