@@ -103,23 +103,16 @@ fn dropped_calls_leave_no_memory_task_request_or_lease() {
 
 #[tokio::test]
 async fn a_supervisor_learns_of_its_nodes_removal() {
-    let (dir, node_count) = (tempdir(), 4);
-    let cluster = ringwood_testing::embed(
-        dir.path(),
-        ClusterOptions {
-            node_count,
-            ..<_>::default()
-        },
-    );
-    let (client, node) = (
-        cluster.connect().await.unwrap(),
-        cluster.nodes()[3].as_ref().unwrap(),
-    );
+    let (dir, mut options) = (tempdir(), ClusterOptions::default());
+    (options.node_count, options.logs) = (4, vec!["a".into()]);
+    let cluster = ringwood_testing::embed(dir.path(), options);
+    let client = cluster.connect().await.unwrap();
+    let node = cluster.nodes()[3].as_ref().unwrap();
     let removal = Change::RemoveMembers(vec![node.name().into()]);
-    while timeout(Duration::from_secs(1), node.stopped())
-        .await
-        .is_err()
-    {
+    let second = Duration::from_secs(1);
+    while timeout(second, node.stopped()).await.is_err() {
+        // The log needs all four nodes.
+        let _ = client.delete_logs(["a"]).await;
         let _ = client.apply(&removal).await;
     }
     assert!(node.exclusion().unwrap().contains("removed"));
