@@ -17,48 +17,43 @@ pub mod recover;
 #[doc(hidden)]
 pub mod restore;
 mod secure;
+mod start;
 pub(super) mod unpin;
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam::channel::Receiver;
-use ringwood_core::frame::header::ClusterTag;
-use ringwood_core::gossip::is_label;
-use ringwood_core::id::{NodeId, ShardId};
-use ringwood_core::shard::{Config, Retention, Shape};
-use rustix::process::Resource;
+use ringwood_core::id::NodeId;
+use ringwood_core::shard::{Retention, Shape};
 
-use self::check::Checked;
 use self::entrances::Entrances;
 use self::memory::MemoryLock;
 pub use self::observe::NodeMetrics;
-use crate::config::{Founding, Identity, Layout, VoterAddress, catalog_file};
+pub(crate) use self::start::listen_on;
+#[doc(hidden)]
+pub use self::start::raise_descriptor_limit;
+use crate::config::{Layout, VoterAddress};
+use crate::control::ControlThread;
 use crate::control::leadership::LeadershipWatch;
-use crate::control::{ControlThread, Setup};
-use crate::disk::{Access, Directory};
-use crate::failure::{NodeFailure, StartError};
+use crate::disk::Access;
+use crate::failure::NodeFailure;
 use crate::gossip::board::Board;
-use crate::gossip::service::{self, Service};
+use crate::gossip::service::Service;
 use crate::gossip::{Member, MemberWatch};
-use crate::notices::Notices;
 #[doc(hidden)]
 pub use crate::notices::Notifier;
-use crate::ring::{IoBackend, IoError, RingOptions, Socket};
+use crate::ring::{IoBackend, RingOptions, Socket};
 use crate::security::{Security, Tls, TlsMode};
 #[doc(hidden)]
 pub use crate::shards::cores::{core_count, cores_for};
 use crate::shards::threads::Threads;
-use crate::shards::{cores, launch, timing};
+use crate::shards::timing;
 use crate::threading::lock;
-use crate::transport::conn::Budget;
 pub use crate::{config, failure};
-
-/// How long to wait for a killed process's port to be released.
-const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Configures and starts a [`Node`].
 #[derive(Clone, Debug)]
@@ -475,250 +470,5 @@ impl NodeBuilder {
     pub fn read_lease(mut self, lease: Duration) -> Self {
         self.timing.read_lease = lease;
         self
-    }
-
-    /// Recovers the journal, starts listening and connects to the peers. It blocks meanwhile, and raises the
-    /// process's soft limit of open files to the hard limit.
-    ///
-    /// # Errors
-    /// If startup fails. The logs are then unchanged.
-    pub fn start(self) -> Result<Node, StartError> {
-        raise_descriptor_limit();
-        if let Some(layout) = &self.layout
-            && (!self.dir.exists() || config::is_unused(&self.dir).unwrap_or(false))
-        {
-            config::init(&self.dir, layout)?;
-        }
-        let founding = Founding::read(&self.dir)?;
-        // Lock first, so that a second process changes nothing.
-        let directory = Directory::open(&self.dir, self.access)?;
-        let Checked {
-            catalog,
-            addresses,
-            relayed,
-            topology,
-            identity,
-            key,
-            retention,
-            warnings,
-        } = self.check_against(&founding)?;
-        let shard_count = usize::from(topology.shard_count);
-        let shares = self.memory.divide_or_least(shard_count);
-        let cpus = self.cpus.unwrap_or_else(|| match shard_count {
-            1 => Vec::new(),
-            _ => cores_for(0, 1, shard_count * cores::per_shard(self.is_polled)),
-        });
-        let restored = config::restore(&self.dir)?;
-        let absolute_dir = std::path::absolute(&self.dir).unwrap_or_else(|_| self.dir.clone());
-        if catalog.is_enabled() {
-            // Repairs a damaged copy, and completes a write or an upgrade that a crash interrupted.
-            catalog_file::write(&self.dir, &catalog)?;
-            config::raise_format(&self.dir, topology.level)?;
-        }
-        let listener = match self.listener {
-            Some(listener) => listener,
-            None => listen(self.listen, &identity)?,
-        };
-        let address = listener
-            .local_address()
-            .map_err(|error| StartError::Listen {
-                address: ([0, 0, 0, 0], 0).into(),
-                error,
-            })?;
-        let (io_backend, probe) = backend::choose(self.io_backend, &self.ring)?;
-        let calibration = directory.calibrate_on(io_backend)?;
-        let memory = self.locks_memory.then(memory::lock);
-        let (notices, notices_received) = Notices::new();
-        (restored.into_iter().chain(warnings)).for_each(|text| notices.report(text));
-        if let Some(cause) = probe.fallback_cause() {
-            notices.report(format!("using epoll, because {cause}"));
-        }
-
-        let tls_listener = self.tls.is_some().then(|| listener.clone());
-        let listener = self.tls.is_none().then_some(listener);
-        let security = Security::new(
-            self.tls,
-            self.tls_mode,
-            catalog.policy().clone(),
-            key.as_ref(),
-            notices.clone(),
-        );
-        let board = Board::new(ClusterTag::of(identity.cluster));
-        let has_joined = founding.identity.logs.is_empty();
-        let plan = launch::Plan {
-            config: Config {
-                cluster: identity.cluster,
-                cluster_name: identity.cluster_name.clone(),
-                me: identity.node,
-                incarnation: identity.incarnation,
-                start: 0,
-                shard: ShardId(0),
-                voters: if has_joined {
-                    Vec::new()
-                } else {
-                    founding.identity.voters
-                },
-                retention,
-                logs: founding.identity.logs,
-                seed: 0,
-                version: env!("CARGO_PKG_VERSION").to_owned(),
-                storage: match memory {
-                    None => calibration.to_string(),
-                    Some(memory) => format!("{calibration}; {memory}"),
-                } + &backend::status_suffix(&probe),
-            },
-            founding: founding.placement,
-            shape: Shape {
-                arena_count: shares.arena_count,
-                ..self.shape
-            },
-            timing: self.timing,
-            balances_leaders: self.balances_leaders,
-            awaits_founders: self.layout.is_some(),
-            root: directory,
-            calibration: calibration.clone(),
-            ring: self.ring,
-            io_backend,
-            is_polled: self.is_polled,
-            cpus,
-            relayed,
-            board: board.clone(),
-            security: security.clone(),
-            budget: Budget::new(shares.clients, shard_count),
-            read_cache: shares.read_cache,
-            notices: notices.clone(),
-        };
-        let (threads, events) = Threads::start(&identity.node_name, plan, &topology, listener)?;
-        let entrances = Entrances::open(address, tls_listener, &security, &threads, shares.clients);
-        let entrances = entrances.map_err(StartError::Thread)?;
-        let rack = if self.rack.is_empty() {
-            catalog.rack_of(identity.node).to_owned()
-        } else {
-            self.rack
-        };
-        let setup = Setup {
-            dir: self.dir,
-            identity: Identity {
-                logs: Vec::new(),
-                ..identity.clone()
-            },
-            addresses,
-            listening: address,
-            security: security.clone(),
-            rack: rack.clone(),
-            shards: threads.shards.clone(),
-            notices: notices.clone(),
-        };
-        let control = ControlThread::start(setup, catalog, events).map_err(StartError::Thread)?;
-        let gossip = Service::start(service::Plan {
-            identity: identity.clone(),
-            dir: absolute_dir.clone(),
-            address,
-            rack,
-            key,
-            board: board.clone(),
-            notices: notices.clone(),
-            shards_stopping: threads.stopping.clone(),
-        });
-        Ok(Node {
-            id: identity.node,
-            control,
-            threads,
-            security,
-            _entrances: entrances,
-            gossip: Mutex::new(Some(gossip)),
-            board,
-            address,
-            dir: absolute_dir,
-            name: identity.node_name,
-            storage: calibration.to_string(),
-            memory,
-            listener_memory: shares.listener,
-            io_backend: probe.backend(),
-            notices: notices_received,
-            notifier: notices.notifier(),
-        })
-    }
-
-    /// Validates the settings that do not name a voter or a log.
-    fn check(&self, shard_count: usize) -> Result<(), String> {
-        self.timing.check()?;
-        if !is_label(&self.rack) {
-            return Err(format!(
-                "rack {:?} is invalid; use up to 64 ASCII characters, without spaces",
-                self.rack
-            ));
-        }
-        self.memory.divide(shard_count)?;
-        let cpus = self.cpus.as_deref().unwrap_or_default();
-        let allowed = cores::allowed();
-        if let Some(cpu) = cpus.iter().find(|cpu| !allowed.contains(cpu)) {
-            return Err(format!(
-                "this process may not run on CPU {cpu}; choose from {allowed:?}"
-            ));
-        }
-        let has_duplicate = cpus
-            .iter()
-            .enumerate()
-            .any(|(at, cpu)| cpus[..at].contains(cpu));
-        if self.is_polled && (has_duplicate || (1..2 * shard_count).contains(&cpus.len())) {
-            return Err(format!(
-                "polled mode needs {} different CPUs, two for each shard, and the CPUs are {cpus:?}",
-                2 * shard_count
-            ));
-        }
-        if has_duplicate || (1..shard_count).contains(&cpus.len()) {
-            return Err(format!(
-                "the node has {shard_count} shards, and the CPUs are {cpus:?}; give each shard its own CPU"
-            ));
-        }
-        Ok(())
-    }
-}
-
-/// Raises the soft descriptor limit to the hard limit. Each connection and segment needs one.
-#[doc(hidden)]
-pub fn raise_descriptor_limit() {
-    let mut limit = rustix::process::getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    // On failure the old limit applies, and accepting pauses when it is reached.
-    let _ = rustix::process::setrlimit(Resource::Nofile, limit);
-}
-
-/// Listens on the first of the node's own addresses that this machine has.
-fn listen(requested: Option<SocketAddr>, identity: &Identity) -> Result<Socket, StartError> {
-    if let Some(address) = requested {
-        return listen_on(address);
-    }
-    let unresolved = |error| StartError::Resolve {
-        node: identity.node_name.clone(),
-        address: identity.address().into(),
-        error,
-    };
-    let mut result = Err(unresolved(std::io::Error::other(
-        "the host name resolves to no address",
-    )));
-    for address in identity.address().to_socket_addrs().map_err(unresolved)? {
-        result = listen_on(address);
-        if !matches!(result, Err(StartError::Listen { .. })) {
-            break;
-        }
-    }
-    result
-}
-
-/// Binds with retries. The kernel releases a killed process's listener only after tearing down its
-/// io_uring, shortly after the process exits.
-pub(crate) fn listen_on(address: SocketAddr) -> Result<Socket, StartError> {
-    let begun = std::time::Instant::now();
-    loop {
-        match Socket::listen(address) {
-            Ok(socket) => return Ok(socket),
-            Err(IoError::AddressInUse) if begun.elapsed() < BIND_TIMEOUT => {
-                std::thread::sleep(Duration::from_millis(20));
-            }
-            Err(IoError::AddressInUse) => return Err(StartError::PortInUse { address }),
-            Err(error) => return Err(StartError::Listen { address, error }),
-        }
     }
 }
