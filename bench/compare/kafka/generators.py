@@ -15,7 +15,6 @@ PRODUCED = r"^(\d+) records sent, ([\d.]+) records/sec"
 PRODUCED_P99 = r"^(\d+) records sent, .* (\d+) ms 99th"
 END_TO_END = r"^(\d+)\t[^A]*Avg latency: ([\d.]+)"
 COORDINATED = r"^(\d+) (?:commits|sends), ([\d.]+) "
-CONSUMED = r"^(?:[^,\n]+, ){4}(\d+), ([\d.]+), "
 CONSUMED_AFTER_JOINING = r"^(?:[^,\n]+, ){4}(\d+), .*, ([\d.]+)$"
 
 

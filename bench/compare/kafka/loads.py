@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 CLIENTS = {"bench": "ringwood bench --kafka", "tools": "Kafka's Java tools"}
-HEADINGS = CLIENTS | {"raw": "a client that retries at once"}
 SYSTEMS = {"ringwood": "Ringwood", "kafka": "Kafka", "kafka-flush": "Kafka, flush.messages=1"}
 
 
@@ -21,8 +20,8 @@ class Load(NamedTuple):
     # The title of a second measurement.
     second_title: str = ""
     kind: Literal[
-        "produce", "latency", "follow", "catch-up", "compacted", "huge",
-        "transactions", "failover", "takeover", "join", "leader", "quiet",
+        "produce", "latency", "catch-up", "compacted",
+        "transactions", "failover", "leader", "quiet",
     ] = "produce"
     # It takes long to set up and runs no further code, so the warm-up and `flush.messages=1` leave it out.
     is_long: bool = False
@@ -40,22 +39,15 @@ LOADS = {
         "batch.size=65536 compression.type=zstd", "consume JSON with zstd",
     ),
     "latency": Load("produce to consume", 1, 256, "--readers 1", kind="latency"),
-    "follow": Load("four groups follow a producer", 6, 1024, *LARGE, kind="follow", is_long=True),
     "catch-up": Load("catch up from the disk", 6, 1024, *LARGE, "producer's p99 meanwhile", "catch-up", True),
-    "widest": Load(
-        "produce 256 B, 1,000 partitions", 1000, 256, SMALL, "", "consume 256 B, 1,000 partitions", is_long=True
-    ),
     "compacted": Load("consume a compacted topic", 6, 256, "", "batch.size=65536", kind="compacted", is_long=True),
     "quiet": Load("latency, 2,000 quiet partitions", 2000, 256, "", kind="quiet", is_long=True),
-    "huge": Load("produce 8 MiB, in MiB/s", 1, 256, "--rate 4000", "", "p99 of another topic", "huge"),
     "leader": Load("slowest send when a leader dies", 6, 256, "", kind="leader", is_long=True),
     "transactions": Load("transactions, 1 producer", 6, 256, "", "", "transactions, 16 producers", "transactions"),
     "failover": Load("longest gap in offset commits", 6, 256, "", "", "longest gap in transactions", "failover", True),
-    "takeover": Load("gap in commits, 50 MiB of groups", 100, 256, "", kind="takeover", is_long=True),
-    "join": Load("a 101st member joins", 1000, 256, "", "", "longest pause of those that stay", "join", True),
 }
 # These kill servers, and a JVM that starts again is cold. So they run only on request.
-KILLING = ["leader", "failover", "takeover"]
+KILLING = ["leader", "failover"]
 
 
 @dataclass

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from statistics import median
 
-from loads import HEADINGS, SYSTEMS, Sample
+from loads import CLIENTS, SYSTEMS, Sample
 
 METRICS = {
     "value": "records/s, or ms",
@@ -54,7 +54,7 @@ def text(rows: list[Row]) -> str:
     for row in rows:
         if heading != (row.metric, row.client):
             heading = (row.metric, row.client)
-            lines += ["", f"{METRICS[row.metric]}; {HEADINGS[row.client]}"]
+            lines += ["", f"{METRICS[row.metric]}; {CLIENTS[row.client]}"]
             lines.append(line("", ["Ringwood", "Kafka", "ratio", "with flush", "ratio", "spread"]))
         cells = [number(row.medians["ringwood"])]
         for system in ("kafka", "kafka-flush"):
@@ -87,7 +87,7 @@ def svg(rows: list[Row], caption: str) -> str:
             bar(left + 210 * index, 14, 12, system)
             label(left + 210 * index + 18, 24, name)
     for index, client in enumerate(clients):
-        label(left + column_width * index, 52, HEADINGS[client], "bold")
+        label(left + column_width * index, 52, CLIENTS[client], "bold")
     for row in rows:
         x, y = left + column_width * clients.index(row.client), 64 + group_height * titles.index(row.title)
         if row is next(it for it in rows if it.title == row.title):

@@ -4,19 +4,16 @@ import random
 import sys
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 import generators
 from clusters import Cluster, Failure, Tools, device_bytes_written, drop_page_cache, run
-from commits import Committer
 from generators import Topic, milliseconds, results
 from loads import LOADS, Sample, payload_line
 
-GROUP_COUNT = 4
 WARM_UP_SECONDS_MAX = 3
 # The records that a catch-up reads for each second of a measurement.
 BACKLOG_COUNT = 400_000
@@ -28,9 +25,6 @@ QUIET_WARM_UP_S = 20
 LIVE_RATE = 30_000
 COMPACTION_TIMEOUT_S = 180
 TRANSACTIONAL_PRODUCER_COUNT = 16
-HUGE_MIB = 8
-# With offsets for 100 partitions each, they take 50 MiB of a Ringwood coordinator's memory.
-STORED_GROUP_COUNT = 2400
 
 
 class Runner:
@@ -53,10 +47,9 @@ class Runner:
         if system == "kafka-flush" and self.load.is_long:
             return []
         kinds = {
-            "produce": self.produce_then_consume, "latency": self.latency, "follow": self.follow,
+            "produce": self.produce_then_consume, "latency": self.latency,
             "catch-up": self.catch_up, "compacted": self.compacted, "transactions": self.transactions,
-            "failover": self.failover, "takeover": self.takeover, "join": self.join,
-            "huge": self.huge, "leader": self.leader, "quiet": self.quiet,
+            "failover": self.failover, "leader": self.leader, "quiet": self.quiet,
         }
         samples: list[Sample] = []
         try:
@@ -102,9 +95,6 @@ class Runner:
     def expected_rate(self, client: str, title: str, guess: float) -> float:
         rates = self.rates.get((client, title), {})
         return rates.get(self.system, min(rates.values(), default=guess))
-
-    def tool_count(self, title: str, guess: float) -> int:
-        return max(round(self.expected_rate("tools", title, guess) * self.seconds), 10)
 
     def repeat(self, title: str, guess: float, work: Callable[[int], tuple[int, float]]) -> tuple[int, float]:
         """Runs a tool until it has taken the time of a measurement. `work` is given a number of records."""
@@ -161,23 +151,6 @@ class Runner:
             for client in self.clients:
                 yield self.measure(client, self.load.title, partial(work, client, topic), writes=True)
 
-    def follow(self) -> Iterator[Sample]:
-        """The result is the rate of one group, behind a producer that is as fast as it can be."""
-
-        def work(client: str, topic: Topic) -> tuple[int, float]:
-            if client == "bench":
-                flags = f"--closed {self.load.flags} --readers {GROUP_COUNT * self.load.partitions}"
-                readers = topic.bench(flags, self.seconds)["readers"]
-                return readers["records"] // GROUP_COUNT, readers["records_per_s"] / GROUP_COUNT
-            count = self.tool_count(self.load.title, 80_000)
-            consumers = (topic.consumer(count, group) for group in range(GROUP_COUNT))
-            output = self.tools.run(topic.producer(count), *consumers)
-            return count, min(rate for _, rate in results(generators.CONSUMED, output))
-
-        for client in self.clients:
-            with self.topic() as topic:
-                yield self.measure(client, self.load.title, partial(work, client, topic), writes=True)
-
     def catch_up(self) -> Iterator[Sample]:
         """Each client gets a topic that nobody has read, so that no cache of the servers has its records."""
         backlog, p99s = round(BACKLOG_COUNT * self.seconds), {}
@@ -227,28 +200,6 @@ class Runner:
                 read = partial(self.consume, client, topic, self.load.title, count)
                 yield self.measure(client, self.load.title, read, writes=False)
 
-    def huge(self) -> Iterator[Sample]:
-        """Small appends to another topic run alone, and then beside one producer of huge records."""
-        size, payload = HUGE_MIB << 20, self.home / "huge-record"
-        payload.write_text(random.Random(1).randbytes(size // 2).hex())
-        load = self.load._replace(settings=f"max.request.size={2 * size} buffer.memory={8 * size}")
-
-        def p99(title: str, topic: Topic, seconds: float) -> Sample:
-            value = milliseconds(topic.bench(self.load.flags, seconds)["response"], "p99")
-            return Sample(self.system, "bench", title, value, True, None, None, None)
-
-        def work(topic: Topic) -> tuple[int, float]:
-            count = self.tool_count(self.load.title, 10 * HUGE_MIB) // HUGE_MIB + 1
-            count, rate = results(generators.PRODUCED, self.tools.run(topic.producer(count)))[-1]
-            return count * HUGE_MIB, rate * HUGE_MIB
-
-        with self.topic() as small, self.topic(f"max.message.bytes={2 * size}") as topic, ThreadPoolExecutor() as pool:
-            yield p99(f"{self.load.second_title}, at rest", small, self.seconds)
-            beside = pool.submit(p99, f"{self.load.second_title}, meanwhile", small, self.seconds)
-            topic = replace(topic, load=load, payload_file=payload)
-            yield self.measure("tools", self.load.title, partial(work, topic), writes=True)
-            yield beside.result()
-
     def transactions(self) -> Iterator[Sample]:
         """A transaction has a record in each of two partitions, and counts as one record."""
 
@@ -277,29 +228,6 @@ class Runner:
                     self.restart(topic)
                 gap = results(generators.COORDINATED, output)[-1][1]
                 yield Sample(self.system, "tools", title, gap, True, None, None, None)
-
-    def takeover(self) -> Iterator[Sample]:
-        """Kafka spreads the groups over its brokers, so the load would not be the same."""
-        if self.system != "ringwood":
-            return
-        with self.topic() as topic, ExitStack() as stack:
-            committer = Committer(stack, self.cluster, topic.name)
-            for number in range(STORED_GROUP_COUNT):
-                committer.commit(f"stored-{number}", self.load.partitions, 0)
-            self.cluster.settle(20)
-            try:
-                gap = committer.longest_gap_ms()
-            finally:
-                self.restart(topic)
-            yield Sample(self.system, "raw", self.load.title, gap, True, None, None, None)
-
-    def join(self) -> Iterator[Sample]:
-        """Its hundred consumers get a JVM of their own."""
-        with self.topic() as topic:
-            source = str(Path(__file__).with_name("Join.java"))
-            output = run(["java", "-cp", f"{self.tools.jars}/*", source, self.cluster.bootstrap, topic.name])
-            for title, value in zip((self.load.title, self.load.second_title), output.split(), strict=True):
-                yield Sample(self.system, "tools", title, float(value), True, None, None, None)
 
     def quiet(self) -> Iterator[Sample]:
         """Its consumers get a JVM of their own. The servers' CPU time includes their start and warm-up."""
