@@ -2,7 +2,7 @@
 
 use std::io::{BufReader, Read};
 use std::path::Path;
-use std::process::{Child, ChildStdout, Output, Stdio};
+use std::process::{Child, ChildStdout, Command, Output, Stdio};
 
 use ringwood_net::Client;
 use rustix::process::{Pid, Signal, kill_process};
@@ -12,7 +12,7 @@ use crate::address::reserve_ports;
 use crate::environment::current;
 use crate::journal::skip_journal_fill;
 use crate::poll::{ask, check_health};
-use crate::process::{command, feed, json, next_line, pid_of, ringwood, succeed};
+use crate::process::{command, exits, feed, json, next_line, pid_of, ringwood, succeed};
 use crate::wait::wait_for_ok;
 
 /// `ringwood dev` on free ports.
@@ -85,16 +85,34 @@ impl Dev {
         }
     }
 
-    pub fn run(&self, args: &[&str]) -> Output {
-        self.feed(args, b"")
+    pub fn command(&self, args: &str) -> Command {
+        let mut command = ringwood(&self.endpoints);
+        command.args(args.split_whitespace());
+        command
     }
 
-    pub fn feed(&self, args: &[&str], stdin: &[u8]) -> Output {
-        feed(ringwood(&self.endpoints).args(args), stdin)
+    /// Runs a command that may fail.
+    pub fn output(&self, args: &str) -> Output {
+        feed(&mut self.command(args), b"")
+    }
+
+    #[track_caller]
+    pub fn run(&self, args: &str) -> String {
+        self.feed(args, "")
+    }
+
+    #[track_caller]
+    pub fn feed(&self, args: &str, stdin: &str) -> String {
+        succeed(&mut self.command(args), stdin)
+    }
+
+    #[track_caller]
+    pub fn fails(&self, code: i32, args: &str, cause: &str) -> Output {
+        exits(&mut self.command(args), "", code, cause)
     }
 
     pub fn status(&self) -> (Option<i32>, Value) {
-        let output = self.run(&["status", "-o", "json"]);
+        let output = self.output("status -o json");
         (output.status.code(), json(&output))
     }
 

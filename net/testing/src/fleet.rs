@@ -4,7 +4,7 @@ mod waits;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -20,7 +20,8 @@ use crate::address::unused_address;
 use crate::environment::{current, tempdir};
 use crate::journal::skip_journal_fill;
 use crate::nodes::Nodes;
-use crate::process::{Served, command, feed, json, pid_of, start_captured, stderr, succeed};
+use crate::poll::runtime;
+use crate::process::{Served, command, exits, feed, json, pid_of, start_captured, succeed};
 use crate::wait::HANG_TIMEOUT;
 
 pub struct Fleet {
@@ -34,6 +35,10 @@ pub struct Fleet {
     home: TempDir,
 }
 
+fn names() -> impl Iterator<Item = String> {
+    (1..).map(|number| format!("n{number}"))
+}
+
 impl Fleet {
     /// Initialises and starts the nodes `n1`, `n2`, ...
     pub fn start(count: usize, init_args: &str) -> Self {
@@ -43,19 +48,10 @@ impl Fleet {
     pub fn start_with(binary: &str, count: usize, init_args: &str) -> Self {
         let home = tempdir();
         let nodes = Nodes::init(binary, home.path(), count, init_args);
-        let names = (1..).map(|number| format!("n{number}"));
-        let running = names
-            .clone()
-            .zip(nodes.serve_all(binary, "--spin never"))
-            .collect();
-        Self {
-            running,
-            addresses: names.zip(nodes.addresses).collect(),
-            tls: None,
-            binary: current().into(),
-            has_long_timeout: false,
-            home,
-        }
+        let served = nodes.serve_all(binary, "--spin never");
+        let mut fleet = Self::new(current(), home, nodes.addresses);
+        fleet.running.extend(names().zip(served));
+        fleet
     }
 
     /// Like `start`, but starts no node.
@@ -66,10 +62,13 @@ impl Fleet {
     pub fn init_with(binary: &str, count: usize, init_args: &str) -> Self {
         let home = tempdir();
         let nodes = Nodes::init(binary, home.path(), count, init_args);
-        let names = (1..).map(|number| format!("n{number}"));
+        Self::new(binary, home, nodes.addresses)
+    }
+
+    fn new(binary: &str, home: TempDir, addresses: Vec<String>) -> Self {
         Self {
             running: BTreeMap::new(),
-            addresses: names.zip(nodes.addresses).collect(),
+            addresses: names().zip(addresses).collect(),
             tls: None,
             binary: binary.into(),
             has_long_timeout: false,
@@ -89,15 +88,7 @@ impl Fleet {
         addresses: &[String],
         args: &str,
     ) -> Self {
-        let names = (1..).map(|number| format!("n{number}"));
-        let fleet = Self {
-            running: BTreeMap::new(),
-            addresses: names.zip(addresses.to_vec()).collect(),
-            tls: None,
-            binary: binary.into(),
-            has_long_timeout: false,
-            home: tempdir(),
-        };
+        let fleet = Self::new(binary, tempdir(), addresses.to_vec());
         let voters = fleet
             .addresses
             .iter()
@@ -129,7 +120,7 @@ impl Fleet {
         .unwrap()
     }
 
-    fn builder(&self) -> ClientBuilder {
+    pub fn builder(&self) -> ClientBuilder {
         self.builder_at(self.endpoints())
     }
 
@@ -256,21 +247,22 @@ impl Fleet {
         self.run(&format!("{args} --yes --wait --timeout 120s"))
     }
 
+    /// Runs a command that may fail.
+    pub fn output(&self, args: &str) -> Output {
+        feed(&mut self.command(args), b"")
+    }
+
     pub fn succeeds(&self, args: &str) -> bool {
-        feed(&mut self.command(args), b"").status.success()
+        self.output(args).status.success()
     }
 
     #[track_caller]
     pub fn fails(&self, code: i32, args: &str, cause: &str) {
-        let output = feed(&mut self.command(args), b"");
-        assert!(
-            output.status.code() == Some(code) && stderr(&output).contains(cause),
-            "{args}: {output:?}"
-        );
+        exits(&mut self.command(args), "", code, cause);
     }
 
     pub fn json(&self, args: &str) -> Value {
-        json(&feed(&mut self.command(&format!("{args} -o json")), b""))
+        json(&self.output(&format!("{args} -o json")))
     }
 
     /// One field of each element of a list in a JSON document.
@@ -281,6 +273,12 @@ impl Fleet {
             .iter()
             .map(|it| it[field].clone())
             .collect()
+    }
+
+    #[track_caller]
+    pub fn leader_of(&self, log: &str) -> String {
+        let described = self.json(&format!("log describe {log}"));
+        described["leader"].as_str().expect("a leader").into()
     }
 
     pub fn members(&self, field: &str) -> Vec<Value> {
@@ -317,13 +315,7 @@ impl Fleet {
             }
             count
         };
-        let thread = std::thread::spawn(|| {
-            tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .unwrap()
-                .block_on(work)
-        });
+        let thread = std::thread::spawn(|| runtime().block_on(work));
         Load { logs, stop, thread }
     }
 }

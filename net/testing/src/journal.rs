@@ -6,7 +6,6 @@ use std::path::Path;
 use ringwood_core::id::ShardId;
 use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE};
 use ringwood_net::config::{Identity, shard_directory};
-use ringwood_net::{Cluster, ClusterOptions};
 
 /// Gives each shard a sparse journal, unless a node or a restore has already used the directory.
 pub fn skip_journal_fill(dir: &Path) {
@@ -23,18 +22,4 @@ pub fn skip_journal_fill(dir: &Path) {
             file.set_len(JOURNAL_FILE_SIZE).unwrap();
         }
     }
-}
-
-/// Like [`Cluster::start`], with sparse journals.
-pub fn embed(dir: &Path, options: ClusterOptions) -> Cluster {
-    embed_sharded(dir, options, 1)
-}
-
-/// Like [`Cluster::start_sharded`], with sparse journals.
-pub fn embed_sharded(dir: &Path, options: ClusterOptions, shard_count: usize) -> Cluster {
-    let started = Cluster::start_with(dir, options, shard_count, |position, builder| {
-        skip_journal_fill(&dir.join(format!("node-{}", position + 1)));
-        builder
-    });
-    started.unwrap()
 }

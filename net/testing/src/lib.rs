@@ -13,6 +13,7 @@
 
 mod address;
 mod dev;
+mod embedded;
 mod environment;
 pub mod file_system;
 mod fleet;
@@ -29,13 +30,15 @@ pub mod wire;
 
 pub use address::{free_addresses, reserve_ports, unused_address};
 pub use dev::Dev;
+pub use embedded::{cluster_options, embed, embed_sharded, layout};
 pub use environment::{current, setting, tempdir};
 pub use fleet::{Fleet, Load};
-pub use journal::{embed, embed_sharded, skip_journal_fill};
+pub use journal::skip_journal_fill;
 pub use nodes::Nodes;
+pub use poll::runtime;
 pub use process::{
-    Served, await_death, clear_environment, command, feed, json, next_line, pid_of, ringwood,
-    start, stderr, succeed,
+    Served, await_death, clear_environment, command, exits, feed, json, next_line, pid_of,
+    ringwood, spawn_piped, start, stderr, succeed,
 };
 pub use skip::skip;
 pub use wait::{HANG_TIMEOUT, eventually, wait_for};

@@ -11,6 +11,12 @@ use crate::wait::wait_for_ok;
 /// The default of the commands.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A runtime whose tasks run only while its thread is in `block_on`.
+pub fn runtime() -> tokio::runtime::Runtime {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().build().unwrap()
+}
+
 /// Asks one question through a new client, which knows only the endpoints, as a command does.
 pub(crate) fn ask<T: Send>(
     builder: &ClientBuilder,
@@ -18,8 +24,7 @@ pub(crate) fn ask<T: Send>(
 ) -> Result<T, String> {
     let builder = builder.clone().request_timeout(REQUEST_TIMEOUT);
     let run = || {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        runtime.enable_all().build().unwrap().block_on(async {
+        runtime().block_on(async {
             let client = builder.connect().await.map_err(|it| it.to_string())?;
             Ok(question(&client).await)
         })

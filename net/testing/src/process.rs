@@ -67,6 +67,15 @@ pub fn succeed(command: &mut Command, stdin: &str) -> String {
     stdout
 }
 
+/// Runs a command that must exit with `code`, and have `cause` in its stderr.
+#[track_caller]
+pub fn exits(command: &mut Command, stdin: &str, code: i32, cause: &str) -> Output {
+    let output = feed(command, stdin.as_bytes());
+    let is_expected = output.status.code() == Some(code) && stderr(&output).contains(cause);
+    assert!(is_expected, "{command:?}: {output:?}");
+    output
+}
+
 pub fn ringwood(endpoints: &str) -> Command {
     let mut command = Command::new(current());
     clear_environment(&mut command);
@@ -76,13 +85,14 @@ pub fn ringwood(endpoints: &str) -> Command {
     command
 }
 
+/// Starts a command whose three standard streams are pipes.
+pub fn spawn_piped(command: &mut Command) -> Child {
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    command.stderr(Stdio::piped()).spawn().unwrap()
+}
+
 pub fn feed(command: &mut Command, stdin: &[u8]) -> Output {
-    let mut process = command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut process = spawn_piped(command);
     let mut pipe = process.stdin.take().unwrap();
     let stdin = stdin.to_vec();
     // The command may exit before it has read all its input.
@@ -119,6 +129,13 @@ pub struct Served(pub Child);
 impl Served {
     pub fn start(dir: &Path) -> Self {
         start_captured(ringwood("").arg("serve").arg(dir))
+    }
+
+    /// Starts a command, and returns it with its stdout.
+    pub fn spawn(command: &mut Command) -> (Self, BufReader<ChildStdout>) {
+        let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
+        let stdout = BufReader::new(process.stdout.take().unwrap());
+        (Self(process), stdout)
     }
 
     /// Waits for the process to exit, and returns its exit code.

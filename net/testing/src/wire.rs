@@ -37,6 +37,16 @@ pub struct Found {
     pub records: Vec<(u64, Vec<u8>)>,
 }
 
+/// The hello of a version 1 client.
+pub fn hello() -> Hello {
+    Hello {
+        lane: Lane::Client.code(),
+        version_min: 1,
+        version_max: 1,
+        ..Hello::default()
+    }
+}
+
 /// A blocking connection to a node.
 pub struct Wire {
     socket: TcpStream,
@@ -77,9 +87,7 @@ impl Wire {
     /// Like `greet`, but returns `None` if the node is down or closes the connection. Waits up to
     /// 60 s for a node that is still recovering.
     pub fn try_greet(address: &str) -> Option<Self> {
-        let mut wire = Self::over(TcpStream::connect(address).ok()?);
-        wire.set_timeout(Duration::from_secs(60));
-        wire.handshake()
+        Self::over(TcpStream::connect(address).ok()?).handshake()
     }
 
     /// Performs the handshake. Returns `None` unless the node replies with `Welcome`.
@@ -89,12 +97,7 @@ impl Wire {
 
     /// Sends a client's hello, and returns the node's answer.
     pub fn hello(&mut self) -> Answer {
-        self.send(&Hello {
-            lane: Lane::Client.code(),
-            version_min: 1,
-            version_max: 1,
-            ..Hello::default()
-        });
+        self.send(&hello());
         let answer = self.receive();
         if let Answer::Welcome(welcome) = &answer {
             self.belong_to(ClusterId(u128::from_le_bytes(welcome.cluster)));
@@ -255,6 +258,15 @@ impl Wire {
             wait_us: 0,
             mode: mode.code(),
         });
+    }
+
+    /// Receives the reply to a fetch.
+    #[track_caller]
+    pub fn fetched(&mut self) -> (FetchReply, Found) {
+        match self.receive() {
+            Answer::Fetch(reply, found) => (reply, found),
+            other => panic!("expected a fetch reply: {other:?}"),
+        }
     }
 
     pub fn status(&mut self) -> Status {

@@ -5,9 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use ringwood_core::frame::code::{FetchOutcome, Outcome, ReadMode, RefusedReason};
-use ringwood_net::{Layout, VoterAddress, init};
+use ringwood_net::init;
 use ringwood_testing::wire::{Answer, Wire};
-use ringwood_testing::{HANG_TIMEOUT, free_addresses, skip_journal_fill, tempdir, wait_for};
+use ringwood_testing::{
+    HANG_TIMEOUT, free_addresses, layout, skip_journal_fill, tempdir, wait_for,
+};
 use rustix::process::{Pid, Resource, Rlimit};
 
 use crate::processes::{Processes, init_cluster};
@@ -19,18 +21,8 @@ static RECORD: [u8; 500_000] = [7; 500_000];
 /// Starts a single node with two logs. Also returns its address.
 fn single_node(dir: &Path) -> (Processes, String) {
     let address = free_addresses(1)[0].to_string();
-    let voter = VoterAddress {
-        name: "node-1".into(),
-        address: address.clone(),
-    };
-    let layout = Layout {
-        cluster: "alone".into(),
-        node: voter.name.clone(),
-        voters: vec![voter],
-        logs: vec!["old".into(), "new".into()],
-    };
     let home = dir.join("node-1");
-    init(&home, &layout).unwrap();
+    init(&home, &layout(1, &[&address], &["old", "new"])).unwrap();
     skip_journal_fill(&home);
     (Processes::start(vec![home]), address)
 }
@@ -104,9 +96,7 @@ fn descriptor_exhaustion_neither_stops_a_node_nor_counts_as_damage() {
     assert_eq!(segment_size(dir.path(), NEW), 0);
     set_limit(&nodes, before);
     other.set_timeout(HANG_TIMEOUT);
-    let Answer::Fetch(reply, found) = other.receive() else {
-        panic!("expected a fetch reply");
-    };
+    let (reply, found) = other.fetched();
     assert_eq!(reply.outcome, FetchOutcome::Ok.code());
     assert_eq!(found.records[0], (0, RECORD.to_vec()));
     wait_for("recovery", || {

@@ -531,9 +531,7 @@ fn a_node_survives_a_full_disk_during_a_roll_a_vote_and_a_catch_up() {
         // On a slow disk the journal may be full by then as well.
         let expected = "disk full: segments cannot grow; free disk space or trim a log".to_owned();
         let what = format!("alarm for {request:?} of {prefix}");
-        wait_for(&what, || {
-            nodes.alarms(FAULTY).contains(&expected).then_some(())
-        });
+        eventually(&what, || nodes.alarms(FAULTY).contains(&expected));
     }
     nodes.disk.faults.end_failure();
     let end = next + 20;
@@ -663,9 +661,7 @@ fn an_unreadable_sector_loses_only_one_record() {
     let mut wire = connect();
     let mut is_returned = |number: &u64| {
         wire.fetch(GROUP, *number, ReadMode::Committed);
-        let Answer::Fetch(reply, found) = wire.receive() else {
-            panic!("expected a fetch reply");
-        };
+        let (reply, found) = wire.fetched();
         let mut records = found.records.into_iter();
         let found = records.find(|(at, _)| at == number);
         assert!(

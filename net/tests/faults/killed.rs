@@ -19,7 +19,7 @@ const START_DURATION: Duration = Duration::from_millis(50);
 const START_COUNT: usize = 20;
 
 /// Starts three nodes under `home`, and producers that append at full speed.
-fn loaded_nodes(home: &Path) -> (Processes, Load) {
+pub(crate) fn loaded_nodes(home: &Path) -> (Processes, Load) {
     let dirs: Vec<_> = (1..=3)
         .map(|number| home.join(format!("node-{number}")))
         .collect();

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use ringwood_core::frame::code::ReadMode;
 use ringwood_net::client::{Client, Outcome, Pending};
-use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::wire::Wire;
 use ringwood_testing::{HANG_TIMEOUT, eventually};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
@@ -34,28 +34,6 @@ pub(crate) struct Load {
     shared: Arc<Shared>,
     producers: Vec<JoinHandle<Vec<Outcome>>>,
     started: Instant,
-}
-
-/// The totals of a finished load.
-pub(crate) struct Totals {
-    pub(crate) acknowledged_count: usize,
-    pub(crate) record_count: usize,
-    /// Acknowledged records per second, averaged over the whole run including outages.
-    pub(crate) rate: f64,
-}
-
-impl std::fmt::Display for Totals {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self {
-            acknowledged_count,
-            record_count,
-            rate,
-        } = self;
-        write!(
-            f,
-            "{acknowledged_count} acknowledged, {record_count} in the log, {rate:.0} a second"
-        )
-    }
 }
 
 impl Load {
@@ -111,8 +89,8 @@ impl Load {
     }
 
     /// Stops the producers and checks every replica against their outcomes. All nodes must be
-    /// running.
-    pub(crate) fn check(self) -> Totals {
+    /// running. Returns a summary, whose rate includes the outages.
+    pub(crate) fn check(self) -> String {
         let acknowledged_count = self.acknowledged_count();
         let rate = acknowledged_count as f64 / self.started.elapsed().as_secs_f64();
         self.shared.stop.store(true, Ordering::Relaxed);
@@ -173,11 +151,8 @@ impl Load {
             );
             assert!(others[..end as usize] == records[..end as usize]);
         }
-        Totals {
-            acknowledged_count: acknowledged.len(),
-            record_count: records.len(),
-            rate,
-        }
+        let (count, stored) = (acknowledged.len(), records.len());
+        format!("{count} acknowledged, {stored} in the log, {rate:.0} a second")
     }
 }
 
@@ -228,9 +203,7 @@ fn read_all(endpoint: &str, end: u64) -> (Vec<u8>, Vec<Vec<u8>>) {
     let (mut bytes, mut records) = (Vec::new(), Vec::new());
     while (records.len() as u64) < end {
         wire.fetch(GROUP, records.len() as u64, ReadMode::AnyReplica);
-        let Answer::Fetch(reply, found) = wire.receive() else {
-            panic!("expected a fetch reply")
-        };
+        let (reply, found) = wire.fetched();
         // On a lagging replica, the offset is briefly past the end.
         if reply.outcome != 1 || found.records.is_empty() {
             assert!(

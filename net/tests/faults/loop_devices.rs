@@ -3,19 +3,12 @@
 use std::time::{Duration, Instant};
 
 use ringwood_core::frame::code::{NotCommittedReason, Outcome, ReadMode};
-use ringwood_net::{Cluster, ClusterOptions};
+use ringwood_net::Cluster;
 use ringwood_testing::file_system::file_systems;
 use ringwood_testing::wire::{Answer, Wire};
-use ringwood_testing::{HANG_TIMEOUT, eventually, tempdir, wait_for};
+use ringwood_testing::{HANG_TIMEOUT, cluster_options, eventually, tempdir, wait_for};
 
 const GROUP: u32 = 1;
-fn options(node_count: usize) -> ClusterOptions {
-    ClusterOptions {
-        node_count,
-        logs: vec!["log".into()],
-        ..ClusterOptions::default()
-    }
-}
 
 /// The leader's position and term, ignoring the node at `except`.
 fn leader(cluster: &Cluster, except: Option<usize>) -> Option<(usize, u64)> {
@@ -59,7 +52,7 @@ fn a_leader_whose_file_system_freezes_is_replaced_before_it_thaws() {
     let Some(file_systems) = file_systems(dir.path(), 3) else {
         return;
     };
-    let cluster = Cluster::start(dir.path(), options(3)).unwrap();
+    let cluster = Cluster::start(dir.path(), cluster_options(3, &["log"])).unwrap();
     // A stall is detected relative to the followers' latency, which the leader measures first.
     let mut sequence = 0;
     while sequence < 300 {
@@ -107,7 +100,7 @@ fn a_full_file_system_refuses_only_appends_until_space_is_freed() {
     let Some(file_systems) = file_systems(dir.path(), 1) else {
         return;
     };
-    let cluster = Cluster::start(dir.path(), options(1)).unwrap();
+    let cluster = Cluster::start(dir.path(), cluster_options(1, &["log"])).unwrap();
     wait_for("leader", || leader(&cluster, None));
     let endpoint = cluster.endpoints().remove(0);
     let filling = file_systems[0].fill();
@@ -132,16 +125,14 @@ fn a_full_file_system_refuses_only_appends_until_space_is_freed() {
     println!("full after {sequence} records of 900 kB");
     // Reads still work, and the node raises an alarm.
     wire.fetch(GROUP, 0, ReadMode::Linearizable);
-    let Answer::Fetch(_, found) = wire.receive() else {
-        panic!("expected a fetch reply")
-    };
+    let (_, found) = wire.fetched();
     assert_eq!(found.records[0], (0, record.clone()));
     let status = Wire::greet(&endpoint).status();
     let alarm = b"disk full: segments cannot grow; free disk space or trim a log";
     assert!(status.alarms.iter().any(|text| text == alarm));
     std::fs::remove_file(filling).unwrap();
-    wait_for("append", || {
-        (append(&mut wire, sequence, &record).0 == Some(Outcome::Committed)).then_some(())
+    eventually("append", || {
+        append(&mut wire, sequence, &record).0 == Some(Outcome::Committed)
     });
     cluster.stop().expect("a full disk is not fatal");
 }

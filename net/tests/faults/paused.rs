@@ -3,16 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use ringwood_core::frame::Lane;
 use ringwood_core::frame::client::Append;
-use ringwood_core::frame::greeting::Hello;
 use ringwood_core::log::block::write_record;
-use ringwood_net::{Layout, VoterAddress, init};
-use ringwood_testing::wire::{Answer, Wire};
-use ringwood_testing::{eventually, free_addresses, skip_journal_fill, tempdir, wait_for};
+use ringwood_testing::wire::{Answer, Wire, hello};
+use ringwood_testing::{eventually, skip_journal_fill, tempdir, wait_for};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-use crate::processes::Processes;
+use crate::processes::{Processes, init_cluster};
 
 /// Longer than the timeout for receiving one frame.
 const PAUSE: Duration = Duration::from_secs(12);
@@ -28,15 +25,6 @@ const WAITING_COUNT: usize = 400;
 /// handshake.
 const BURST_COUNT: usize = 900;
 
-fn hello() -> Hello {
-    Hello {
-        lane: Lane::Client.code(),
-        version_min: 1,
-        version_max: 1,
-        ..Hello::default()
-    }
-}
-
 /// One node in a process of its own.
 struct SingleNode {
     processes: Processes,
@@ -47,18 +35,8 @@ struct SingleNode {
 impl SingleNode {
     fn start() -> Self {
         let home = tempdir();
-        let address = free_addresses(1).remove(0).to_string();
-        let layout = Layout {
-            cluster: "frozen".into(),
-            node: "node-1".into(),
-            voters: vec![VoterAddress {
-                name: "node-1".into(),
-                address: address.clone(),
-            }],
-            logs: vec!["log-0".into()],
-        };
         let dir = home.path().join("node-1");
-        init(&dir, &layout).unwrap();
+        let address = init_cluster(std::slice::from_ref(&dir)).remove(0);
         skip_journal_fill(&dir);
         Self {
             processes: Processes::start(vec![dir]),

@@ -11,8 +11,8 @@ use ringwood_net::ring::AlignedBuffer;
 use ringwood_testing::file_system::file_systems;
 use ringwood_testing::{setting, skip, tempdir};
 
-use crate::load::Load;
-use crate::processes::{Processes, init_cluster, random_below};
+use crate::killed::loaded_nodes;
+use crate::processes::random_below;
 
 /// Default number of power-cut cycles. `POWER_CYCLES` overrides it.
 const CYCLE_COUNT: usize = 5;
@@ -23,12 +23,7 @@ fn nothing_acknowledged_is_lost_to_power_cuts() {
     let Some(file_systems) = file_systems(home.path(), 3) else {
         return;
     };
-    let dirs: Vec<_> = (1..=3)
-        .map(|number| home.path().join(format!("node-{number}")))
-        .collect();
-    let endpoints = init_cluster(&dirs);
-    let mut processes = Processes::start(dirs);
-    let load = Load::start(endpoints);
+    let (mut processes, load) = loaded_nodes(home.path());
     let mut draw = random_below();
     let cycle_count = setting("POWER_CYCLES", CYCLE_COUNT);
     let mut cut_count = 0;

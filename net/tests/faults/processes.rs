@@ -8,8 +8,8 @@ use std::process::{Child, Command, Stdio};
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
-use ringwood_net::{Layout, Node, VoterAddress, init};
-use ringwood_testing::{free_addresses, wait_for};
+use ringwood_net::{Node, init};
+use ringwood_testing::{free_addresses, layout, wait_for};
 
 /// The environment variable that gives a child process its node directory.
 const SERVE: &str = "RINGWOOD_TEST_SERVE";
@@ -122,21 +122,8 @@ impl Drop for Processes {
 /// Initialises `dirs` as the nodes of one cluster, and returns their addresses.
 pub(crate) fn init_cluster(dirs: &[PathBuf]) -> Vec<String> {
     let addresses = free_addresses(dirs.len());
-    let voters: Vec<VoterAddress> = (1..)
-        .zip(&addresses)
-        .map(|(number, address)| VoterAddress {
-            name: format!("node-{number}"),
-            address: address.to_string(),
-        })
-        .collect();
-    for (dir, voter) in dirs.iter().zip(&voters) {
-        let layout = Layout {
-            cluster: "killed".into(),
-            node: voter.name.clone(),
-            voters: voters.clone(),
-            logs: vec!["log-0".into()],
-        };
-        init(dir, &layout).unwrap();
+    for (number, dir) in (1..).zip(dirs) {
+        init(dir, &layout(number, &addresses, &["log-0"])).unwrap();
     }
     addresses.iter().map(ToString::to_string).collect()
 }

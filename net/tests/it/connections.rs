@@ -18,17 +18,8 @@ use ringwood_core::log::pins::Pins;
 use ringwood_core::shard::directory_tag;
 use ringwood_net::config::Identity;
 use ringwood_net::{Cluster, ClusterOptions, Layout, Node, VoterAddress, init};
-use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::wire::{Answer, Wire, hello};
 use ringwood_testing::{embed, eventually, skip_journal_fill, tempdir, wait_for};
-
-fn hello() -> Hello {
-    Hello {
-        lane: Lane::Client.code(),
-        version_min: 1,
-        version_max: 1,
-        ..Hello::default()
-    }
-}
 
 /// What follows a peer's hello. The zeros skip the checks of the directory and the founding logs.
 fn expect(node: u64) -> v2::Message {

@@ -7,7 +7,7 @@ use std::process::Command;
 use ringwood_net::config::Identity;
 use ringwood_net::{Cluster, ClusterOptions, Layout, VoterAddress};
 use ringwood_testing::wire::Wire;
-use ringwood_testing::{embed, eventually, tempdir};
+use ringwood_testing::{cluster_options, embed, eventually, runtime, tempdir};
 
 /// The position of the node whose directory is replaced.
 const THIRD: usize = 2;
@@ -174,4 +174,33 @@ fn another_nodes_files_are_refused_at_startup() {
     cluster.start_node(THIRD).unwrap();
     cluster.start_node(1).unwrap();
     await_no_alarms(&cluster);
+}
+
+/// A node that recreated its journal would forget its votes and the records that it acknowledged.
+#[test]
+fn a_lost_journal_is_not_recreated() {
+    let dir = tempdir();
+    let options = || cluster_options(1, &["a"]);
+    let cluster = embed(dir.path(), options());
+    let append = async { cluster.connect().await.unwrap().append("a", "kept").await };
+    assert_eq!(runtime().block_on(append).offset(), Some(0));
+    cluster.stop().unwrap();
+    let journal = dir.path().join("node-1").join("journal-0");
+    std::fs::remove_file(&journal).unwrap();
+    let refused = Cluster::start(dir.path(), options()).unwrap_err();
+    assert!(refused.to_string().contains("journal-0"), "{refused}");
+    assert!(!journal.exists(), "the journal was recreated");
+    // The node must also refuse to start when all journal files are removed.
+    for name in [
+        "journal-1",
+        "journal-2",
+        "journal-3",
+        "journal.made",
+        "journal.persist",
+    ] {
+        std::fs::remove_file(dir.path().join("node-1").join(name)).unwrap();
+    }
+    let refused = Cluster::start(dir.path(), options()).unwrap_err();
+    assert!(refused.to_string().contains("journal-0"), "{refused}");
+    assert!(!journal.exists(), "the journal was recreated");
 }

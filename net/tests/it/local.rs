@@ -2,20 +2,16 @@
 
 use std::time::Duration;
 
+use ringwood_net::Cluster;
 use ringwood_net::client::{Client, ConnectError, ReadMode};
-use ringwood_net::{Cluster, ClusterOptions};
-use ringwood_testing::{HANG_TIMEOUT, embed_sharded, tempdir};
+use ringwood_testing::{HANG_TIMEOUT, cluster_options, embed_sharded, tempdir};
 use tokio::time::{sleep, timeout};
 
 /// One for each shard.
 const LOGS: [&str; 2] = ["a", "b"];
 
 fn start(dir: &std::path::Path) -> Cluster {
-    let options = ClusterOptions {
-        node_count: 1,
-        logs: LOGS.map(String::from).into(),
-        ..ClusterOptions::default()
-    };
+    let options = cluster_options(1, &LOGS);
     embed_sharded(dir, options, LOGS.len())
 }
 

@@ -8,7 +8,6 @@ mod local;
 mod log_handle;
 mod repair;
 mod slow_links;
-mod smoke;
 mod tails;
 mod trim;
 mod work_queue;

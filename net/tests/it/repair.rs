@@ -67,16 +67,8 @@ async fn scrub(client: &Client, node: &str) -> Status {
 fn corrupt_segments_are_repaired_from_peers() {
     let dir = tempdir();
     let mut cluster = embed(dir.path(), ClusterOptions::default());
-    let endpoints: Vec<String> = cluster
-        .nodes()
-        .iter()
-        .flatten()
-        .map(|node| node.address().to_string())
-        .collect();
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let client = runtime
-        .block_on(Client::builder().endpoints(endpoints).connect())
-        .unwrap();
+    let client = runtime.block_on(cluster.connect()).unwrap();
     runtime.block_on(async {
         for number in 0..RECORD_COUNT {
             let outcome = client.enqueue("log-0", record(number)).await.await;

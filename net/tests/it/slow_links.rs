@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use ringwood_core::frame::code::ReadMode;
 use ringwood_net::client::{Client, Outcome};
 use ringwood_net::{Layout, Node, VoterAddress, init};
-use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::wire::Wire;
 use ringwood_testing::{HANG_TIMEOUT, free_addresses, skip_journal_fill, tempdir};
 
 const RECORD_SIZE: usize = 1_000_000;
@@ -149,9 +149,7 @@ async fn catch_up_over(link: &Arc<Link>) {
             "only {at} records arrived, after {forwarded_size} bytes"
         );
         wire.fetch(1, at, ReadMode::AnyReplica);
-        let Answer::Fetch(_, found) = wire.receive() else {
-            panic!("expected a fetch reply")
-        };
+        let (_, found) = wire.fetched();
         for (offset, bytes) in found.records {
             assert!(offset == at && bytes == record(at), "record {at}");
             at += 1;

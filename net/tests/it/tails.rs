@@ -1,8 +1,7 @@
 //! Tailing logs, including more logs than fit in a node's reply queue for one client.
 
-use ringwood_net::ClusterOptions;
-use ringwood_net::client::{Client, FetchError, Outcome};
-use ringwood_testing::{HANG_TIMEOUT, embed, tempdir};
+use ringwood_net::client::FetchError;
+use ringwood_testing::{HANG_TIMEOUT, cluster_options, embed, tempdir};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -17,21 +16,14 @@ fn name(number: usize) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_client_tails_many_logs_with_large_backlogs() {
     let dir = tempdir();
-    let options = ClusterOptions {
-        node_count: 1,
-        logs: (0..LOG_COUNT).map(name).collect(),
-        ..ClusterOptions::default()
-    };
+    let options = cluster_options(1, &Vec::from_iter((0..LOG_COUNT).map(name)));
     let cluster = embed(dir.path(), options);
-    let client = Client::builder().endpoints(cluster.endpoints());
-    let client = client.connect().await.unwrap();
+    let client = cluster.connect().await.unwrap();
     let record = vec![7; 1 << 20];
     for log in (0..LOG_COUNT).map(name) {
         for number in 0..RECORD_COUNT {
-            match client.append(&log, record.clone()).await {
-                Outcome::Committed { offset, .. } => assert_eq!(offset, number),
-                outcome => panic!("{log}, record {number}: {outcome:?}"),
-            }
+            let outcome = client.append(&log, record.clone()).await;
+            assert_eq!(outcome.offset(), Some(number), "{log}: {outcome}");
         }
     }
     let mut readers = JoinSet::new();
@@ -52,15 +44,10 @@ async fn one_client_tails_many_logs_with_large_backlogs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tail_can_start_at_the_end_but_not_beyond_it() {
     let dir = tempdir();
-    let options = ClusterOptions {
-        node_count: 1,
-        logs: vec![name(0)],
-        ..ClusterOptions::default()
-    };
+    let options = cluster_options(1, &[name(0)]);
     let cluster = embed(dir.path(), options);
     let log = name(0);
-    let client = Client::builder().endpoints(cluster.endpoints());
-    let client = client.connect().await.unwrap();
+    let client = cluster.connect().await.unwrap();
     let appended = client.append(&log, b"first".to_vec()).await;
     assert_eq!(appended.offset(), Some(0));
     let beyond = client.tail(&log, 2).next().await;

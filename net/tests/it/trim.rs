@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ringwood_net::ClusterOptions;
-use ringwood_net::client::{Client, FetchError, Outcome, ReadMode};
-use ringwood_testing::{HANG_TIMEOUT, embed, tempdir};
+use ringwood_net::client::{Client, FetchError, ReadMode};
+use ringwood_testing::{HANG_TIMEOUT, embed, eventually, tempdir};
 
 /// Enough to fill a little more than two 64 MiB segments.
 const RECORD_COUNT: u64 = 140;
@@ -51,10 +51,8 @@ async fn append(client: &Client, from: u64, to: u64) {
         pending.push(client.enqueue(LOG, record(number)).await);
     }
     for (number, pending) in (from..to).zip(pending) {
-        match pending.await {
-            Outcome::Committed { offset, .. } => assert_eq!(offset, number),
-            outcome => panic!("record {number}: {outcome:?}"),
-        }
+        let outcome = pending.await;
+        assert_eq!(outcome.offset(), Some(number), "{outcome}");
     }
 }
 
@@ -72,16 +70,14 @@ async fn a_node_that_was_down_catches_up_with_a_trimmed_log() {
     cluster.stop_node(stopped).unwrap();
     append(&client, 5, RECORD_COUNT).await;
     let start = RECORD_COUNT - 20;
-    wait_until("segments are written", async || {
+    eventually("segments are written", || {
         segments(dir.path(), 1).len() >= 2
-    })
-    .await;
+    });
     assert_eq!(client.trim(LOG, start).await.unwrap(), start);
     for node in [1, 2] {
-        wait_until("the first segment is deleted", async || {
+        eventually("the first segment is deleted", || {
             !segments(dir.path(), node).contains(&0)
-        })
-        .await;
+        });
     }
     let refused = client
         .fetch(LOG, 0, 1, Duration::ZERO, ReadMode::Linearizable)

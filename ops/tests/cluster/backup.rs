@@ -7,21 +7,13 @@ mod prune;
 pub(crate) mod s3;
 pub(crate) mod stores;
 
-use std::process::Command;
-
-use ringwood_testing::{Fleet, feed, setting, stderr, unused_address};
+use ringwood_testing::{Fleet, setting, unused_address};
 use serde_json::Value;
 
-#[track_caller]
-fn assert_fails(command: &mut Command, code: i32, cause: &str) {
-    let output = feed(command, b"");
-    let is_expected = output.status.code() == Some(code) && stderr(&output).contains(cause);
-    assert!(is_expected, "{command:?}: {output:?}");
-}
+use crate::offline::number;
 
 fn token(fleet: &Fleet) -> u64 {
-    let lease = fleet.json("lease acquire l --holder h --ttl 1h");
-    lease["token"].as_str().unwrap().parse().unwrap()
+    number(&fleet.json("lease acquire l --holder h --ttl 1h")["token"])
 }
 
 fn bytes(report: &Value) -> u64 {

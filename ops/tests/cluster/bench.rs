@@ -3,26 +3,24 @@
 use std::io::{BufRead, BufReader, Read};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use ringwood_bench::environment::IS_DEBUG_BUILD;
 use ringwood_net::ring::{Ring, RingOptions};
 use ringwood_testing::file_system::file_systems;
 use ringwood_testing::{
-    Dev, Fleet, await_death, eventually, feed, json, next_line, pid_of, reserve_ports, ringwood,
-    skip, skip_journal_fill, stderr, tempdir, unused_address,
+    Dev, Fleet, await_death, command, current, eventually, feed, json, pid_of, reserve_ports, skip,
+    spawn_piped, stderr, succeed, tempdir, unused_address,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::security::secure_fleet;
+use crate::security::{log_of, secure_fleet, serve};
 
 /// Runs `bench` for one second with these further arguments, and returns its report.
-fn measure(dev: &Dev, args: &[&str]) -> Value {
-    let load = ["bench", "-o", "json", "--rate", "500", "--duration", "1s"];
-    let output = dev.run(&[&load, args].concat());
-    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    serde_json::from_slice(&output.stdout).unwrap()
+fn measure(dev: &Dev, args: &str) -> Value {
+    let report = dev.run(&format!("bench -o json --rate 500 --duration 1s {args}"));
+    report.parse().unwrap()
 }
 
 #[test]
@@ -30,7 +28,7 @@ fn bench_readers_follow_the_end_or_loop_over_the_whole_log() {
     let home = tempdir();
     let dev = Dev::start_sparse(home.path(), 3, &[]);
     let number = |report: &Value, name: &str| report["readers"][name].as_u64();
-    let report = measure(&dev, &["--warmup", "500ms", "--readers", "2"]);
+    let report = measure(&dev, "--warmup 500ms --readers 2");
     let acked = report["acked"].as_u64().unwrap();
     let records = number(&report, "records").unwrap();
     // Each reader gets up to 750 records, including the warm-up. It may miss the last ones.
@@ -38,18 +36,17 @@ fn bench_readers_follow_the_end_or_loop_over_the_whole_log() {
     assert_eq!(number(&report, "bytes"), Some(256 * records));
     assert_eq!(number(&report, "errors"), Some(0));
 
-    let scan = ["--warmup", "0s", "--readers", "1", "--read-from", "start"];
+    let scan = "--warmup 0s --readers 1 --read-from start";
     // The reader loops, so it gets more records than the log holds, unless the host stalls.
     let mut stored = 750;
     eventually("the reader reads the log more than once", || {
-        let report = measure(&dev, &scan);
+        let report = measure(&dev, scan);
         assert_eq!(report["readers"]["from"], "start");
         stored += 500;
         number(&report, "records") > Some(stored + 750)
     });
 
-    let page = dev.run(&[&["bench", "--duration", "1s"], &scan[..]].concat());
-    let page = String::from_utf8_lossy(&page.stdout).into_owned();
+    let page = dev.run(&format!("bench --duration 1s {scan}"));
     assert!(
         page.contains("with readers (1, from the start) for 1 s"),
         "{page}"
@@ -152,17 +149,16 @@ fn bench_counts_leader_changes_over_the_kafka_protocol() {
     );
 }
 
+fn failover(args: &str) -> Command {
+    let args = format!("bench failover -o json --port {} {args}", reserve_ports());
+    command(current(), &args)
+}
+
 #[test]
 fn bench_failover_measures_every_kind_of_fault_and_cleans_up() {
     let base = tempdir();
-    let mut command = ringwood("");
-    command.env("TMPDIR", base.path());
-    command.args(["bench", "failover", "--trials", "1", "--warmup", "100ms"]);
-    command.args(["--kind", "kill,freeze,cut,transfer", "--rtt", "1ms"]);
-    let output = feed(
-        command.args(["--port", &reserve_ports(), "-o", "json"]),
-        b"",
-    );
+    let mut bench = failover("--trials 1 --warmup 100ms --kind kill,freeze,cut,transfer --rtt 1ms");
+    let output = feed(bench.env("TMPDIR", base.path()), b"");
     let errors = stderr(&output);
     assert_eq!(output.status.code(), Some(0), "{errors}");
     let report = json(&output);
@@ -191,19 +187,9 @@ fn bench_failover_measures_a_stalled_disk() {
     };
     let homes = ["node-1", "node-2", "node-3"].map(|name| base.path().join(name));
     let named = homes.each_ref().map(|home| home.display().to_string());
-    let mut bench = ringwood("");
-    bench.args(["bench", "failover", "--kind", "stall", "--trials", "1"]);
-    bench.args([
-        "--port",
-        &reserve_ports(),
-        "-o",
-        "json",
-        "--disks",
-        &named.join(","),
-    ]);
-    let output = feed(&mut bench, b"");
-    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    let trial = &json(&output)["trials"][0];
+    let mut bench = failover("--kind stall --trials 1 --disks");
+    let report: Value = succeed(bench.arg(named.join(",")), "").parse().unwrap();
+    let trial = &report["trials"][0];
     assert_eq!(trial["kind"], "stall");
     assert!(trial["leaderless_ms"].as_f64() > Some(0.0), "{trial:#}");
     assert_eq!(trial["errors"], 0, "{trial:#}");
@@ -220,20 +206,9 @@ fn bench_levers_compares_clusters_with_and_without_an_optimisation() {
         return skip(format!("needs io_uring: {error}"));
     }
     let base = tempdir();
-    let mut bench = ringwood("");
-    bench.args(["bench", "levers", "--lever", "MultishotReceive"]);
-    bench.args([
-        "--rounds",
-        "1",
-        "--duration",
-        "200ms",
-        "-o",
-        "json",
-        "--dir",
-    ]);
-    let output = feed(bench.arg(base.path()), b"");
-    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    let report = json(&output);
+    let args = "bench levers --lever MultishotReceive --rounds 1 --duration 200ms -o json --dir";
+    let report = succeed(command(current(), args).arg(base.path()), "");
+    let report: Value = report.parse().unwrap();
     let row = &report["levers"][0];
     assert_eq!(row["lever"], "MultishotReceive");
     for (number, in_flight) in [1, 1_024].into_iter().enumerate() {
@@ -253,29 +228,11 @@ fn serve_without_disables_the_named_optimisations() {
     if let Err(error) = Ring::new(&RingOptions::default()) {
         return skip(format!("needs io_uring: {error}"));
     }
-    let dir = tempdir();
-    let home = dir.path().join("node-1");
-    let mut init = ringwood("");
-    init.args(["init", "--cluster", "plain", "--node", "node-1"]);
-    let made = feed(
-        init.args(["--voters", "node-1=127.0.0.1:1"]).arg(&home),
-        b"",
-    );
-    assert_eq!(made.status.code(), Some(0), "{}", stderr(&made));
-    skip_journal_fill(&home);
-    let mut serve = ringwood("");
-    serve.args(["serve", "--listen", "127.0.0.1:0", "--spin", "never"]);
-    serve.args(["--without", "MultishotReceive,BatchedSubmission"]);
-    serve
-        .arg(&home)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    let mut node = serve.spawn().unwrap();
-    next_line(&mut BufReader::new(node.stdout.take().unwrap()));
-    kill_process(pid_of(&node), Signal::TERM).unwrap();
-    let output = node.wait_with_output().unwrap();
-    assert_eq!(output.status.code(), Some(0));
-    let errors = stderr(&output);
+    let mut fleet = Fleet::init(1, "");
+    let args = "--listen 127.0.0.1:0 --without MultishotReceive,BatchedSubmission";
+    serve(&mut fleet, "n1", args);
+    fleet.running.remove("n1").unwrap().end();
+    let errors = log_of(&fleet, "n1");
     for lever in ["MultishotReceive", "BatchedSubmission"] {
         let line = format!("{lever}: not used: switched off");
         assert!(errors.contains(&line), "{errors}");
@@ -286,45 +243,21 @@ fn serve_without_disables_the_named_optimisations() {
 /// `bench failover` blocks the `--dial` addresses to isolate a leader, which clients must still reach.
 #[test]
 fn dial_addresses_are_not_advertised_to_clients() {
-    let dir = tempdir();
-    let home = dir.path().join("node-1");
-    let voters = ["--voters", "node-1=127.0.0.1:1,node-2=127.0.0.1:2"];
-    let mut init = ringwood("");
-    init.args(["init", "--cluster", "apart", "--node", "node-1"])
-        .arg(&home);
-    let made = feed(init.args(voters), b"");
-    assert_eq!(made.status.code(), Some(0), "{}", stderr(&made));
+    let mut fleet = Fleet::init(2, "");
     let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = proxy.local_addr().unwrap();
-    skip_journal_fill(&home);
-    let mut serve = ringwood("");
-    serve
-        .arg("serve")
-        .arg(&home)
-        .args(["--listen", "127.0.0.1:0"]);
-    serve.args(["--dial", &format!("node-2={address}")]);
-    let mut node = serve.stdout(Stdio::piped()).spawn().unwrap();
-    let ready = next_line(&mut BufReader::new(node.stdout.take().unwrap()));
+    fleet.serve("n1", &format!("--dial n2={}", proxy.local_addr().unwrap()));
     proxy.accept().expect("the node dials");
-    let endpoint = ready.split_whitespace().nth(1).unwrap();
-    let status = feed(ringwood(endpoint).args(["status", "-o", "json"]), b"");
-    assert_eq!(json(&status)["nodes"][1]["address"], "127.0.0.1:2");
-    kill_process(pid_of(&node), Signal::TERM).unwrap();
-    assert_eq!(node.wait().unwrap().code(), Some(0));
+    let status = fleet.json("status");
+    assert_eq!(status["nodes"][1]["address"], fleet.addresses["n2"]);
+    fleet.running.remove("n1").unwrap().end();
 }
 
 #[test]
 fn an_interrupted_failover_bench_leaves_no_node_running_or_frozen() {
     for signal in [Signal::INT, Signal::KILL] {
         let base = tempdir();
-        let mut bench = ringwood("")
-            .args(["bench", "failover", "--kind", "freeze", "--warmup", "100ms"])
-            .args(["--port", &reserve_ports(), "-o", "json", "--dir"])
-            .arg(base.path())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut bench = failover("--kind freeze --warmup 100ms --dir");
+        let mut bench = spawn_piped(bench.arg(base.path()));
         let errors = BufReader::new(bench.stderr.take().unwrap()).lines();
         let mut errors = errors.map(|line| line.unwrap());
         let is_trial =
@@ -380,10 +313,8 @@ fn check_perf_appends_only_to_an_empty_or_named_log() {
     let home = tempdir();
     let dev = Dev::start_sparse(home.path(), 3, &[]);
     // No machine meets this objective, so the check fails after its first two seconds.
-    let check = ["check", "perf", "--slo", "p50=1ns", "-o", "json"];
-    let output = dev.run(&check);
-    assert_eq!(output.status.code(), Some(4), "{}", stderr(&output));
-    let report = json(&output);
+    let check = "check perf --slo p50=1ns -o json";
+    let report = json(&dev.fails(4, check, ""));
     let findings = report["findings"].as_array().unwrap();
     let last = findings.last().unwrap();
     assert_eq!(
@@ -393,19 +324,16 @@ fn check_perf_appends_only_to_an_empty_or_named_log() {
     assert_eq!(report["run"]["acked"], 2_000);
     dev.await_offsets(0, "2000", "2000");
 
-    let append = ["append", "log-0", "--count", "1"];
-    assert_eq!(dev.run(&append).status.code(), Some(0));
-    let refused = dev.run(&check);
-    assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
+    dev.run("append log-0 --count 1");
+    dev.fails(5, check, "");
     // The check fails if it sees a log in the middle of a leader transfer.
     eventually("a check without appends passes", || {
-        let watched = dev.run(&["check", "perf", "-o", "json"]);
+        let watched = dev.output("check perf -o json");
         assert_eq!(json(&watched)["run"], Value::Null);
         watched.status.success()
     });
     dev.await_offsets(0, "2000", "2001");
-    let named = dev.run(&[&check[..], &["--log", "log-0"]].concat());
-    assert_eq!(named.status.code(), Some(4), "{}", stderr(&named));
+    dev.fails(4, &format!("{check} --log log-0"), "");
     dev.await_offsets(0, "2000", "4001");
     assert_eq!(dev.end(Signal::TERM), Some(0));
 }
@@ -413,15 +341,15 @@ fn check_perf_appends_only_to_an_empty_or_named_log() {
 #[test]
 fn a_debug_build_warns_in_the_server_log_and_after_each_measurement() {
     let mut fleet = Fleet::init(1, "--logs a --shards 1");
-    crate::security::serve(&mut fleet, "n1", "");
+    serve(&mut fleet, "n1", "");
     fleet.await_health();
     let commands = [
         "bench reads --log a --count 100",
         "check perf",
         "doctor --dir new",
     ];
-    let messages = commands.map(|args| stderr(&feed(&mut fleet.command(args), b"")));
-    let log = std::fs::read_to_string(fleet.dir("n1.log")).unwrap();
+    let messages = commands.map(|args| stderr(&fleet.output(args)));
+    let log = log_of(&fleet, "n1");
     for text in messages.iter().chain([&log]) {
         assert_eq!(text.contains("not for measuring"), IS_DEBUG_BUILD, "{text}");
     }

@@ -7,13 +7,14 @@ use ringwood_core::catalog::{Action, Catalog};
 use ringwood_core::id::UnixSeconds;
 use ringwood_core::lease::{CLAIM_COUNT_MAX, Command};
 use ringwood_core::limits::LOG_NAME_SIZE_MAX;
-use ringwood_net::client::Client;
 use ringwood_net::client::admin::{Change, LogOptions};
-use ringwood_testing::{Fleet, command, eventually, feed, pid_of, succeed, unused_address};
+use ringwood_testing::{Fleet, command, eventually, pid_of, succeed, unused_address};
 use rustix::process::{Resource, Rlimit, prlimit};
 use tokio::runtime::Runtime;
 
 use crate::compat::release;
+use crate::offline::number;
+use crate::security::secure_fleet;
 
 fn stop(fleet: &mut Fleet, name: &str) {
     fleet.running.remove(name).unwrap().end();
@@ -129,15 +130,7 @@ fn the_listener_gets_its_leases_when_the_table_is_full() {
 
 #[test]
 fn users_leave_connections_for_the_nodes_own_clients() {
-    let mut fleet = Fleet::init(1, "--logs a");
-    fleet.run("cert init");
-    fleet.run(&format!(
-        "cert issue --node n1 --host {}",
-        fleet.addresses["n1"]
-    ));
-    fleet.serve("n1", "--tls-cert certs/n1.crt");
-    fleet.tls = Some("admin".into());
-    fleet.await_health();
+    let mut fleet = secure_fleet(1, "--logs a", "");
     // Half of the descriptors are for clients.
     let limit = Rlimit {
         current: Some(128),
@@ -150,14 +143,11 @@ fn users_leave_connections_for_the_nodes_own_clients() {
     )
     .unwrap();
     let runtime = Runtime::new().unwrap();
-    let user = Client::builder()
-        .endpoints(fleet.endpoints())
-        .request_timeout(Duration::from_secs(1))
-        .tls(fleet.load_tls("admin"));
+    let user = fleet.builder().request_timeout(Duration::from_secs(1));
     let mut clients = Vec::new();
     eventually("a user is refused", || {
         clients.extend((0..8).flat_map(|_| runtime.block_on(user.clone().connect())));
-        let output = feed(&mut fleet.command("lease list --timeout 1s"), b"");
+        let output = fleet.output("lease list --timeout 1s");
         // The limit is 56, and includes the node's own clients.
         !output.status.success() && clients.len() >= 50
     });
@@ -178,10 +168,7 @@ fn a_log_with_a_granularity_serves_and_stores_little_more_than_its_size_limit() 
     runtime
         .block_on(client.create_logs(["fine"], options))
         .unwrap();
-    let first_offset = |log: &str| -> u64 {
-        let described = fleet.json(&format!("log describe {log}"));
-        described["first_offset"].as_str().unwrap().parse().unwrap()
-    };
+    let first_offset = |log| number(&fleet.json(&format!("log describe {log}"))["first_offset"]);
     for log in ["coarse", "fine"] {
         fleet.run(&format!("append {log} --count 300 --size 100000"));
     }

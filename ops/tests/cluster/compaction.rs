@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ringwood_net::client::{FetchError, Message, ReadMode};
 use ringwood_testing::http::scrape;
-use ringwood_testing::{Fleet, HANG_TIMEOUT, eventually, start, unused_address};
+use ringwood_testing::{Fleet, HANG_TIMEOUT, eventually, runtime, start, unused_address};
 use serde_json::{Value, json};
 
 use crate::full_disk::Mounted;
@@ -212,10 +212,7 @@ fn first_offset(fleet: &Fleet) -> Value {
 
 /// Waits until the cleaner has moved all but the last record to the kept log.
 fn await_run(fleet: &Fleet) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime.unwrap().block_on(async {
+    runtime().block_on(async {
         let (client, began) = (fleet.client().await, Instant::now());
         let (log, end) = (
             client.log_id("c").unwrap(),

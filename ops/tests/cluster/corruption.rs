@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use ringwood_core::limits::SEGMENT_WRITE_SIZE;
-use ringwood_testing::{Dev, eventually, setting, stderr, tempdir};
+use ringwood_testing::{Dev, eventually, setting, tempdir};
 use rustix::process::Signal;
 
 use crate::offline::{await_checkpoint, document, dump, flip, number};
@@ -56,14 +56,14 @@ fn await_segments(home: &Path, lines: &[u8]) {
 /// Starts the cluster, reads everything, scrubs, and stops it.
 fn read_and_scrub(home: &Path, expected: &[u8]) {
     let dev = Dev::start(home, &[]);
-    assert!(dev.run(&["read", "log-0"]).stdout == expected);
+    assert!(dev.output("read log-0").stdout == expected);
     dev.await_status(0);
     // A scrub can finish while its repairs are still running, so repeat it.
     eventually("a scrub leaves no damage", || {
-        dev.run(&["scrub", "--wait"]).status.success()
+        dev.output("scrub --wait").status.success()
     });
     dev.await_status(0);
-    assert!(dev.run(&["read", "log-0"]).stdout == expected);
+    assert!(dev.output("read log-0").stdout == expected);
     await_segments(home, expected);
     assert_eq!(dev.end(Signal::TERM), Some(0));
 }
@@ -73,9 +73,8 @@ fn a_flipped_byte_in_every_file_changes_nothing_that_is_read() {
     let home = tempdir();
     let expected = lines();
     let dev = Dev::start_sparse(home.path(), 3, &[]);
-    let appended = dev.feed(&["append", "log-0"], &expected);
-    assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
-    assert!(dev.run(&["read", "log-0"]).stdout == expected);
+    dev.feed("append log-0", str::from_utf8(&expected).unwrap());
+    assert!(dev.output("read log-0").stdout == expected);
     let node = |number: usize| home.path().join(format!("node-{number}"));
     await_segments(home.path(), &expected);
     assert_eq!(dev.end(Signal::TERM), Some(0));

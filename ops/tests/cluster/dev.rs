@@ -2,14 +2,15 @@
 
 use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
-use std::process::Stdio;
+use std::process::Command;
 
 use ringwood_testing::{
-    Dev, HANG_TIMEOUT, Served, await_death, feed, json, next_line, pid_of, ringwood, stderr,
-    tempdir,
+    Dev, HANG_TIMEOUT, Served, await_death, exits, feed, json, next_line, pid_of, spawn_piped,
+    stderr, tempdir,
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
+use tempfile::TempDir;
 
 /// A thousand lines, some with invalid UTF-8. The last has no newline.
 fn thousand_lines() -> Vec<u8> {
@@ -36,8 +37,8 @@ fn records_come_back_byte_for_byte_after_everything_was_killed() {
 
     let dev = Dev::start(dir.path(), &["--processes"]);
     assert_eq!(dev.nodes.len(), 3);
-    let appended = dev.feed(&["append", "log-3", "-o", "json"], &lines);
-    assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
+    let appended = feed(&mut dev.command("append log-3 -o json"), &lines);
+    assert!(appended.status.success(), "{appended:?}");
     let summary = json(&appended);
     assert_eq!(summary["schema"], "ringwood.append/v1");
     assert_eq!(
@@ -48,24 +49,22 @@ fn records_come_back_byte_for_byte_after_everything_was_killed() {
         (&summary["count"], &summary["unknown"]),
         (&"1000".into(), &"0".into())
     );
-    assert_eq!(dev.run(&["read", "log-3"]).stdout, expected);
+    assert_eq!(dev.output("read log-3").stdout, expected);
 
     // Kill only the parent. Its children must not outlive it.
     kill_process(pid_of(&dev.process), Signal::KILL).unwrap();
     dev.nodes.iter().for_each(|(_, _, pid)| await_death(*pid));
-    let gone = dev.run(&["read", "log-3", "--timeout", "2s"]);
-    assert_eq!(gone.status.code(), Some(3), "{}", stderr(&gone));
+    dev.fails(3, "read log-3 --timeout 2s", "");
     drop(dev);
 
     // Reopen the same directories in one process, on other ports.
     let dev = Dev::start(dir.path(), &[]);
     assert!(dev.nodes.is_empty());
     assert_eq!(
-        dev.run(&["read", "log-3", "--from", "0", "--count", "1000"])
-            .stdout,
+        dev.output("read log-3 --from 0 --count 1000").stdout,
         expected
     );
-    let one = dev.run(&["read", "log-3", "--from", "999", "--raw"]);
+    let one = dev.output("read log-3 --from 999 --raw");
     assert_eq!(one.stdout, b"\xff the last one has no newline");
     assert_eq!(dev.end(Signal::INT), Some(0));
 }
@@ -88,8 +87,7 @@ fn status_follows_nodes_that_are_killed_and_restarted() {
     };
     kill_process(first.2, Signal::KILL).unwrap();
     await_death(first.2);
-    let appended = dev.run(&["append", "log-0", "--count", "100", "--size", "64"]);
-    assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
+    dev.run("append log-0 --count 100 --size 64");
     let degraded = dev.await_status(4);
     assert_eq!(degraded["nodes"][0]["reachable"], false);
     assert_eq!(degraded["nodes"][0]["incarnation"], Value::Null);
@@ -98,45 +96,21 @@ fn status_follows_nodes_that_are_killed_and_restarted() {
     await_death(second.2);
     let leaderless = dev.await_status(7);
     assert_eq!(leaderless["logs"][0]["leader"], Value::Null);
-    for args in [
-        &["append", "log-0", "--count", "1", "--timeout", "1s"][..],
-        &["read", "log-0", "--timeout", "1s"],
-    ] {
-        let refused = dev.run(args);
-        assert_eq!(
-            refused.status.code(),
-            Some(7),
-            "{args:?}: {}",
-            stderr(&refused)
-        );
-    }
+    dev.fails(7, "append log-0 --count 1 --timeout 1s", "");
+    dev.fails(7, "read log-0 --timeout 1s", "");
 
     // Restart both with `serve`, on the addresses that `dev` gave them.
     let served = [first, second].map(|(name, ..)| Served::start(&dir.path().join(name)));
     dev.await_status(0);
-    let read = dev.run(&["read", "log-0"]);
-    assert_eq!(
-        read.stdout.iter().filter(|byte| **byte == b'\n').count(),
-        100
-    );
+    assert_eq!(dev.run("read log-0").lines().count(), 100);
 
     // A second `serve` on a directory is refused, and does not disturb the first.
-    let twice = feed(
-        ringwood("").arg("serve").arg(dir.path().join(&first.0)),
-        b"",
-    );
-    assert_eq!(twice.status.code(), Some(5), "{}", stderr(&twice));
+    let node = dir.path().join(&first.0);
+    let twice = exits(dev.command("serve").arg(&node), "", 5, "");
     assert!(stderr(&twice).starts_with("error: "));
     // So is a `serve` whose node name or voters do not match the directory.
     for args in [["--node", "node-3"], ["--voters", "outsider=127.0.0.1:1"]] {
-        let other = feed(
-            ringwood("")
-                .arg("serve")
-                .arg(dir.path().join(&first.0))
-                .args(args),
-            b"",
-        );
-        assert_eq!(other.status.code(), Some(5), "{args:?}: {}", stderr(&other));
+        exits(dev.command("serve").arg(&node).args(args), "", 5, "");
     }
     served.into_iter().for_each(Served::end);
     assert_eq!(dev.end(Signal::TERM), Some(0));
@@ -146,70 +120,44 @@ fn status_follows_nodes_that_are_killed_and_restarted() {
 fn bad_input_gets_an_error_and_the_node_keeps_serving() {
     let dir = tempdir();
     let dev = Dev::start(dir.path(), &["--nodes", "1"]);
-    let refused = |args: &[&str], stdin: &[u8], cause: &str| {
-        let output = dev.feed(args, stdin);
-        let stderr = stderr(&output);
-        assert_eq!(output.status.code(), Some(5), "{args:?}: {stderr}");
-        assert!(
-            stderr.starts_with("error: ") && stderr.contains(cause),
-            "{args:?}: {stderr}"
-        );
-        assert!(stderr.contains("\n  fix: "), "{args:?}: {stderr}");
+    let refused = |command: &mut Command, stdin: &str, cause: &str| {
+        let output = exits(command, stdin, 5, cause);
+        let errors = stderr(&output);
+        assert!(errors.starts_with("error: "), "{errors}");
+        assert!(errors.contains("\n  fix: "), "{errors}");
         output
     };
-    refused(&["append", "no-such-log"], b"x\n", "has no log no-such-log");
-    refused(&["read", "no-such-log"], b"", "has no log no-such-log");
-    refused(&["tail", "log-0", "--from", "7"], b"", "past the end");
-    refused(&["read", "log-0", "--from", "1"], b"", "past the end");
+    for (args, cause) in [
+        ("append no-such-log", "has no log no-such-log"),
+        ("read no-such-log", "has no log no-such-log"),
+        ("tail log-0 --from 7", "past the end"),
+        ("read log-0 --from 1", "past the end"),
+    ] {
+        refused(&mut dev.command(args), "x\n", cause);
+    }
 
     // The lines before an oversized one are stored, and counted in the summary.
-    let mut lines = b"one\ntwo\n".to_vec();
-    lines.resize(lines.len() + (1 << 20) + 1, b'x');
-    let cut = refused(
-        &["append", "log-0", "-o", "json"],
-        &lines,
-        "line 3 exceeds the record size limit",
-    );
+    let lines = format!("one\ntwo\n{}", "x".repeat((1 << 20) + 1));
+    let mut append = dev.command("append log-0 -o json");
+    let cut = refused(&mut append, &lines, "line 3 exceeds the record size limit");
     assert_eq!(json(&cut)["count"], "2");
-    assert_eq!(dev.run(&["read", "log-0"]).stdout, b"one\ntwo\n");
-    let nothing = dev.run(&["read", "log-0", "--from", "2"]);
-    assert_eq!(
-        (nothing.status.code(), &nothing.stdout[..]),
-        (Some(0), &b""[..])
-    );
-    let none = dev.run(&["append", "log-0", "-o", "json"]);
-    assert_eq!(
-        (none.status.code(), &json(&none)["first"]),
-        (Some(0), &Value::Null)
-    );
+    assert_eq!(dev.output("read log-0").stdout, b"one\ntwo\n");
+    assert_eq!(dev.run("read log-0 --from 2"), "");
+    let none: Value = dev.run("append log-0 -o json").parse().unwrap();
+    assert_eq!(none["first"], Value::Null);
 
     // A port in use and a directory in use.
     let (_, port) = dev.endpoints.rsplit_once(':').unwrap();
     let other = tempdir();
-    let other = other.path().to_str().unwrap();
-    refused(
-        &["dev", "--nodes", "1", "--port", port, "--dir", other],
-        b"",
-        "in use",
-    );
-    let args = [
-        "dev",
-        "--nodes",
-        "1",
-        "--processes",
-        "--port",
-        port,
-        "--dir",
-        other,
-    ];
-    refused(&args, b"", "node-1 exited before it was ready");
-    let same = dir.path().to_str().unwrap();
-    refused(&["dev", "--port", "0", "--dir", same], b"", "");
-    refused(
-        &["dev", "--nodes", "3", "--dir", same],
-        b"",
-        "holds 1 nodes, not 3",
-    );
+    let second = |args: &str, dir: &TempDir, cause| {
+        let mut command = dev.command(&format!("dev {args} --dir"));
+        refused(command.arg(dir.path()), "", cause);
+    };
+    second(&format!("--nodes 1 --port {port}"), &other, "in use");
+    let args = format!("--nodes 1 --processes --port {port}");
+    second(&args, &other, "node-1 exited before it was ready");
+    second("--port 0", &dir, "");
+    second("--nodes 3", &dir, "holds 1 nodes, not 3");
 
     // Connections that do not speak Ringwood's protocol.
     let mut noise = TcpStream::connect(&dev.endpoints).unwrap();
@@ -228,14 +176,8 @@ fn bad_input_gets_an_error_and_the_node_keeps_serving() {
     }
 
     // A closed output pipe is not an error, but a full output device is.
-    let many = dev.run(&["append", "log-1", "--count", "20000", "--size", "100"]);
-    assert_eq!(many.status.code(), Some(0), "{}", stderr(&many));
-    let mut read = ringwood(&dev.endpoints)
-        .args(["read", "log-1"])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    dev.run("append log-1 --count 20000 --size 100");
+    let mut read = spawn_piped(&mut dev.command("read log-1"));
     drop(read.stdout.take());
     let left = read.wait_with_output().unwrap();
     assert_eq!((left.status.code(), &left.stderr[..]), (Some(0), &b""[..]));
@@ -243,10 +185,7 @@ fn bad_input_gets_an_error_and_the_node_keeps_serving() {
         .write(true)
         .open("/dev/full")
         .unwrap();
-    let full = ringwood(&dev.endpoints)
-        .args(["read", "log-1"])
-        .stdout(full)
-        .output();
+    let full = dev.command("read log-1").stdout(full).output();
     assert_eq!(full.unwrap().status.code(), Some(1));
 
     drop(silent);
@@ -258,17 +197,10 @@ fn bad_input_gets_an_error_and_the_node_keeps_serving() {
 fn ctrl_c_ends_tail_and_append() {
     let dir = tempdir();
     let dev = Dev::start_sparse(dir.path(), 1, &[]);
-    let spawn = |args: &[&str]| {
-        ringwood(&dev.endpoints)
-            .args(args)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap()
-    };
-    let mut tail = spawn(&["tail", "log-0", "--from", "0"]);
+    let spawn = |args| spawn_piped(&mut dev.command(args));
+    let mut tail = spawn("tail log-0 --from 0");
     let mut followed = BufReader::new(tail.stdout.take().unwrap());
-    let mut append = spawn(&["append", "log-0", "-o", "json"]);
+    let mut append = spawn("append log-0 -o json");
     let mut stdin = append.stdin.take().unwrap();
     for number in 0..3 {
         // Each record reaches `tail` while the stdin of `append` is still open.
@@ -283,51 +215,12 @@ fn ctrl_c_ends_tail_and_append() {
     assert_eq!(tail.wait().unwrap().code(), Some(130));
 
     // Ctrl-C must also work while the output pipe is full.
-    let many = dev.run(&["append", "log-1", "--count", "20000", "--size", "100"]);
-    assert_eq!(many.status.code(), Some(0), "{}", stderr(&many));
-    let mut stuck = spawn(&["tail", "log-1", "--from", "0"]);
+    dev.run("append log-1 --count 20000 --size 100");
+    let mut stuck = spawn("tail log-1 --from 0");
     let mut some = [0; 1];
     let pipe = stuck.stdout.as_mut().unwrap();
     pipe.read_exact(&mut some).unwrap();
     kill_process(pid_of(&stuck), Signal::INT).unwrap();
     assert_eq!(stuck.wait().unwrap().code(), Some(130));
-    assert_eq!(dev.end(Signal::TERM), Some(0));
-}
-
-#[test]
-fn a_read_before_the_trim_point_names_the_first_offset() {
-    let dir = tempdir();
-    let dev = Dev::start_sparse(dir.path(), 3, &["--processes"]);
-    let lines: Vec<u8> = (0..100)
-        .flat_map(|n| format!("{n}\n").into_bytes())
-        .collect();
-    let appended = dev.feed(&["append", "log-1"], &lines);
-    assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
-    let beyond = dev.run(&["log", "trim", "log-1", "--before", "101"]);
-    assert_eq!(beyond.status.code(), Some(5));
-    assert!(
-        stderr(&beyond).contains("past the end of log-1, 100"),
-        "{}",
-        stderr(&beyond)
-    );
-    let trimmed = dev.run(&["log", "trim", "log-1", "--before", "40", "-o", "json"]);
-    assert_eq!(trimmed.status.code(), Some(0), "{}", stderr(&trimmed));
-    assert_eq!(json(&trimmed)["first_offset"], "40");
-    // A trim to a lower offset changes nothing.
-    let again = dev.run(&["log", "trim", "log-1", "--before", "7"]);
-    assert_eq!(again.stdout, b"log-1 begins at 40\n");
-    let refused = dev.run(&["read", "log-1", "--from", "39"]);
-    assert_eq!(refused.status.code(), Some(5));
-    assert!(
-        stderr(&refused).contains("--from 40"),
-        "{}",
-        stderr(&refused)
-    );
-    let read = dev.run(&["read", "log-1", "--from", "40"]);
-    let rest = lines.split_inclusive(|byte| *byte == b'\n').skip(40);
-    assert_eq!(read.stdout, rest.collect::<Vec<_>>().concat());
-    dev.await_offsets(1, "40", "100");
-    // Other logs are unchanged.
-    dev.await_offsets(2, "0", "0");
     assert_eq!(dev.end(Signal::TERM), Some(0));
 }

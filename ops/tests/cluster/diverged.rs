@@ -5,21 +5,20 @@
 use std::fs;
 use std::path::Path;
 
-use ringwood_testing::{Dev, command, feed, ringwood, skip_journal_fill, stderr, succeed, tempdir};
+use ringwood_testing::{
+    Dev, command, current, feed, ringwood, skip_journal_fill, succeed, tempdir,
+};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
 /// Large enough that 2,000 records cause a segment write, whose checkpoint marks them as committed.
-const SIZE: [&str; 2] = ["--size", "4KiB"];
+const SIZE: &str = "4KiB";
 
 /// Starts the cluster, appends `count` records, and kills it once all nodes have them. Returns the
 /// logs' terms. A clean stop would transfer leadership, and leave blocks that only some nodes have.
 fn append_and_kill(home: &Path, count: u64) -> Vec<u64> {
     let dev = Dev::start_sparse(home, 3, &[]);
-    let count = count.to_string();
-    let append = [&["append", "log-0", "--count", &count][..], &SIZE].concat();
-    let appended = dev.run(&append);
-    assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
+    dev.run(&format!("append log-0 --count {count} --size {SIZE}"));
     let status = await_complete(&dev, 3);
     assert_eq!(dev.end(Signal::KILL), None);
     let logs = status["logs"].as_array().unwrap();
@@ -30,9 +29,8 @@ fn append_and_kill(home: &Path, count: u64) -> Vec<u64> {
 
 fn unpin(home: &Path, node: &str, peer: &str) {
     let dir = home.join(node);
-    let mut command = ringwood("");
-    let output = feed(command.arg("unpin").arg(dir).args(["--node", peer]), b"");
-    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    let mut unpin = command(current(), &format!("unpin --node {peer}"));
+    succeed(unpin.arg(dir), "");
 }
 
 /// The state of a node's replica of log-0.
@@ -127,13 +125,10 @@ fn a_diverged_replica_stops_and_the_others_continue() {
             && (text.contains("differs from the one on node-3")
                 || text.contains("differ from those on node-3"))
     });
-    let appended = dev.run(&["append", "log-0", "--count", "10", "--size", "64"]);
-    assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
-    let appended = dev.run(&["append", "log-1", "--count", "10", "--size", "64"]);
-    assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
-    let read = dev.run(&["read", "log-0", "--from", &count.to_string()]);
-    let lines = read.stdout.iter().filter(|byte| **byte == b'\n');
-    assert_eq!(lines.count(), 10, "{}", stderr(&read));
+    dev.run("append log-0 --count 10 --size 64");
+    dev.run("append log-1 --count 10 --size 64");
+    let read = dev.run(&format!("read log-0 --from {count}"));
+    assert_eq!(read.lines().count(), 10);
     assert_eq!(dev.end(Signal::TERM), Some(0));
     for (node, is_diverged) in [("node-1", false), ("node-3", true)] {
         let inspected = feed(ringwood("").arg("inspect").arg(home.join(node)), b"");
@@ -155,8 +150,7 @@ fn a_diverged_replica_stops_and_the_others_continue() {
     fs::remove_dir_all(&new).unwrap();
     let voters = "node-1=127.0.0.1:7401,node-2=127.0.0.1:7402,node-3=127.0.0.1:7403";
     let init = ["--cluster", cluster, "--node", "node-3", "--voters", voters];
-    let made = feed(ringwood("").arg("init").arg(&new).args(init), b"");
-    assert_eq!(made.status.code(), Some(0), "{}", stderr(&made));
+    succeed(ringwood("").arg("init").arg(&new).args(init), "");
     unpin(home, "node-1", "node-3");
     unpin(home, "node-2", "node-3");
     skip_journal_fill(&new);

@@ -16,12 +16,7 @@ impl Mounted {
     pub(crate) fn new(fleet: Fleet, names: &[&str], size: u64) -> Option<Self> {
         let disks = file_systems_of_size(&fleet.dir(""), names.len(), size)?;
         for (name, number) in names.iter().zip(1..) {
-            let (old, new) = (fleet.dir(name), fleet.dir(&format!("node-{number}")));
-            for entry in std::fs::read_dir(&old).unwrap().map(Result::unwrap) {
-                std::fs::copy(entry.path(), new.join(entry.file_name())).unwrap();
-            }
-            std::fs::remove_dir_all(&old).unwrap();
-            std::os::unix::fs::symlink(new, old).unwrap();
+            fleet.move_to(name, &fleet.dir(&format!("node-{number}")));
         }
         Some(Self { fleet, disks })
     }
@@ -97,10 +92,7 @@ fn one_full_disk_stops_nothing_and_three_can_be_emptied() {
         fleet.serve(name, "");
     }
     eventually("appends are refused", || {
-        let output = feed(
-            &mut fleet.command(&format!("{} --timeout 1s", append("c", 1))),
-            b"",
-        );
+        let output = fleet.output(&format!("{} --timeout 1s", append("c", 1)));
         stderr(&output).contains("disk is full")
     });
 
@@ -172,7 +164,7 @@ fn a_compacted_log_on_a_full_disk_can_be_read_and_emptied() {
         let mut command = fleet.command(&format!("{} --timeout 3s", append("a", 32)));
         stderr(&feed(&mut command, b"")).contains("disk is full")
     });
-    assert!(feed(&mut fleet.command("read c"), b"").stdout == lines);
+    assert!(fleet.output("read c").stdout == lines);
     fleet.run("backup create copy");
     assert_eq!(
         fleet.run("log trim c --before 96 --timeout 2s"),

@@ -9,8 +9,8 @@ use ringwood_net::Node;
 use ringwood_net::client::Client;
 use ringwood_net::gossip::MemberState;
 use ringwood_testing::{
-    HANG_TIMEOUT, Nodes, Served, command, current, eventually, feed, json, next_line, stderr,
-    tempdir, unused_address,
+    HANG_TIMEOUT, Nodes, Served, command, current, eventually, exits, feed, json, next_line,
+    runtime, stderr, tempdir, unused_address,
 };
 use serde_json::Value;
 
@@ -127,12 +127,8 @@ fn status_explains_broken_gossip_and_stays_healthy() {
     let key = home.path().join("key");
     let keyed = format!("--gossip-key-file {}", key.display());
     for cause in ["cannot read the gossip key", "64 hexadecimal digits"] {
-        let refused = feed(
-            command(current(), &format!("serve {keyed}")).arg(&nodes.dirs[0]),
-            b"",
-        );
-        assert_eq!(refused.status.code(), Some(5));
-        assert!(stderr(&refused).contains(cause), "{}", stderr(&refused));
+        let mut serve = command(current(), &format!("serve {keyed}"));
+        exits(serve.arg(&nodes.dirs[0]), "", 5, cause);
         fs::write(&key, "password").unwrap();
     }
     fs::write(&key, "5a".repeat(32) + "\n").unwrap();
@@ -172,10 +168,7 @@ fn peers_and_clients_find_a_node_that_restarts_on_a_new_address() {
     // With two nodes, every append needs the one that moves.
     let nodes = Nodes::init(current(), home.path(), 2, "--logs a,b --shards 2");
     let mut served = nodes.serve_all(current(), "");
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = runtime();
     let client = runtime
         .block_on(Client::builder().endpoints(&nodes.addresses).connect())
         .unwrap();

@@ -1,7 +1,7 @@
 //! The node and its host: signals, standard streams, file ownership, file systems and limits.
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
+use std::io::{Write, read_to_string};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use rustix::process::{Signal, geteuid, kill_process};
 use serde_json::Value;
 
 use crate::offline::await_checkpoint;
+use crate::polled::field_of;
 
 #[test]
 fn a_node_stops_cleanly_whatever_the_state_of_its_standard_streams() {
@@ -52,12 +53,8 @@ fn a_node_stops_cleanly_whatever_the_state_of_its_standard_streams() {
     );
     kill_process(pid_of(&node.0), Signal::HUP).unwrap();
     // The kernel discards an ignored signal when it is sent, so the test need not wait.
-    let status = fs::read_to_string(format!("/proc/{}/status", node.0.id())).unwrap();
-    let ignored = status
-        .lines()
-        .find_map(|line| line.strip_prefix("SigIgn:"))
-        .unwrap();
-    let ignored = u64::from_str_radix(ignored.trim(), 16).unwrap();
+    let ignored = field_of(format!("/proc/{}", node.0.id()).as_ref(), "SigIgn:");
+    let ignored = u64::from_str_radix(&ignored, 16).unwrap();
     assert_ne!(
         ignored & 1 << (Signal::HUP.as_raw() - 1),
         0,
@@ -156,10 +153,9 @@ fn assert_doctor_and_serve_warn(dir: &Path, cause: &str) {
             .arg(&nodes.dirs[0])
             .stderr(Stdio::piped()),
     );
-    let mut pipe = node.0.stderr.take().unwrap();
+    let pipe = node.0.stderr.take().unwrap();
     node.end();
-    let mut errors = String::new();
-    pipe.read_to_string(&mut errors).unwrap();
+    let errors = read_to_string(pipe).unwrap();
     assert!(
         errors.contains(" WARN ") && errors.contains(cause),
         "{errors}"
@@ -232,11 +228,10 @@ fn doctor_sees_the_limits_that_serve_gets_and_accepts_a_new_directory() {
 
     let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
     let mut node = start(limited("serve").arg(&nodes.dirs[0]).stderr(Stdio::piped()));
-    let mut pipe = node.0.stderr.take().unwrap();
+    let pipe = node.0.stderr.take().unwrap();
     nodes.run(current(), "append a", "record\n");
     node.end();
-    let mut errors = String::new();
-    pipe.read_to_string(&mut errors).unwrap();
+    let errors = read_to_string(pipe).unwrap();
     let memlock = finding(&report, "memlock");
     let is_unlimited = memlock["finding"].to_string().contains("unlimited");
     assert_eq!(

@@ -5,10 +5,9 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
 use bytes::BytesMut;
-use ringwood_core::frame::Lane;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::client::{Append, Fetch};
 use ringwood_core::frame::code::{FetchOutcome, NotCommittedReason};
@@ -19,10 +18,10 @@ use ringwood_core::frame::v2::Received;
 use ringwood_core::frame::v2::append::Reason;
 use ringwood_core::frame::writer::FrameWriter;
 use ringwood_core::log::block::write_record;
-use ringwood_testing::wire::Wire;
+use ringwood_testing::wire::{Wire, hello};
 use ringwood_testing::{
-    HANG_TIMEOUT, Nodes, Served, command, current, eventually, feed, skip_journal_fill, start,
-    stderr, succeed, tempdir, unused_address,
+    Fleet, HANG_TIMEOUT, Nodes, Served, command, current, eventually, exits, feed,
+    skip_journal_fill, start, stderr, succeed, tempdir, unused_address,
 };
 
 /// A cluster of one node, with the log `a`.
@@ -68,12 +67,10 @@ fn exchange<T>(address: &str, bytes: &[u8], pick: impl Fn(Message<'_>) -> Option
 
 #[test]
 fn endpoints_of_two_clusters_are_resolved_by_majority_or_name_or_refused() {
-    let home = tempdir();
-    let nodes = Nodes::init(current(), home.path(), 2, "--logs a");
-    let _served = nodes.serve_all(current(), "");
-    let (_staging, staging) = single(home.path(), "staging");
-    let (_namesake, namesake) = single(home.path(), "c");
-    let (n1, n2) = (&nodes.addresses[0], &nodes.addresses[1]);
+    let fleet = Fleet::start(2, "--logs a");
+    let (_staging, staging) = single(&fleet.dir(""), "staging");
+    let (_namesake, namesake) = single(&fleet.dir(""), "c");
+    let (n1, n2) = (&fleet.addresses["n1"], &fleet.addresses["n2"]);
     let client = |args: &str, endpoints: &[&String]| {
         let mut client = command(current(), args);
         let endpoints: Vec<&str> = endpoints.iter().map(|it| it.as_str()).collect();
@@ -95,16 +92,12 @@ fn endpoints_of_two_clusters_are_resolved_by_majority_or_name_or_refused() {
         );
     }
     let join = format!(
-        "init --node n3 --address {} --join {staging},{n1}",
+        "init n3 --node n3 --address {} --join {staging},{n1}",
         unused_address()
     );
-    let tie = feed(command(current(), &join).arg(home.path().join("n3")), b"");
-    assert_refused(&tie, &["different clusters"]);
-    let tie = feed(
-        &mut client("append a --cluster c", &[&namesake, n1]),
-        b"lost\n",
-    );
-    assert_refused(&tie, &["different clusters"]);
+    fleet.fails(5, &join, "different clusters");
+    let mut tie = client("append a --cluster c", &[&namesake, n1]);
+    exits(&mut tie, "lost\n", 5, "different clusters");
     let alone = feed(&mut client("append a --cluster c", &[&staging]), b"lost\n");
     assert_refused(&alone, &["belongs to cluster staging, not c"]);
 
@@ -118,7 +111,7 @@ fn endpoints_of_two_clusters_are_resolved_by_majority_or_name_or_refused() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = silent.local_addr().unwrap().to_string();
     succeed(&mut client("append a", &[&silent, n1]), "5\n");
-    assert_eq!(nodes.run(current(), "read a", ""), "1\n2\n3\n4\n5\n");
+    assert_eq!(fleet.run("read a"), "1\n2\n3\n4\n5\n");
     for other in [&staging, &namesake] {
         assert_eq!(succeed(&mut client("read a", &[other]), ""), "");
     }
@@ -171,38 +164,27 @@ fn emptied_nodes_stop_permanently_and_the_survivor_keeps_running() {
 
 #[test]
 fn a_started_backup_raises_an_alarm_only_while_it_runs() {
-    let home = tempdir();
-    let nodes = Nodes::init(current(), home.path(), 2, "--logs a");
-    let mut served = nodes.serve_all(current(), "");
-    served.remove(0).end();
-    let backup = home.path().join("backup");
-    let mut copy = Command::new("cp");
-    succeed(
-        copy.args(["-a", "--sparse=always"])
-            .arg(&nodes.dirs[0])
-            .arg(&backup),
-        "",
-    );
-    served.push(nodes.serve(current(), 0, ""));
-    nodes.await_health(current());
-    let drill = format!("serve --listen {}", unused_address());
-    let drill = start(command(current(), &drill).arg(&backup));
+    let mut fleet = Fleet::start(2, "--logs a");
+    fleet.running.remove("n1").unwrap().end();
+    let mut copy = command("cp", "-a --sparse=always n1 backup");
+    succeed(copy.current_dir(fleet.dir("")), "");
+    fleet.serve("n1", "");
+    fleet.await_health();
+    let drill = format!("serve backup --listen {}", unused_address());
+    let drill = start(&mut fleet.command(&drill));
     eventually("n2 refuses the copy", || {
-        let status = feed(&mut nodes.client(current(), "status"), b"");
-        crate::status::unwrapped(&status).contains("this node refuses n1")
+        crate::status::unwrapped(&fleet.output("status")).contains("this node refuses n1")
     });
     drop(drill);
-    nodes.await_health(current());
+    fleet.await_health();
 }
 
 #[test]
 fn a_forwarded_request_gets_the_reply_of_its_clients_version() {
-    let home = tempdir();
-    let nodes = Nodes::init(current(), home.path(), 1, "--logs a,b --shards 2");
-    let _served = nodes.serve_all(current(), "");
-    nodes.run(current(), "log fence a 9", "");
-    nodes.run(current(), "log fence b 9", "");
-    let address = &nodes.addresses[0];
+    let fleet = Fleet::start(1, "--logs a,b --shards 2");
+    fleet.run("log fence a 9");
+    fleet.run("log fence b 9");
+    let address = &fleet.addresses["n1"];
     let mut wire = Wire::greet(address);
     let mut record = Vec::new();
     write_record(&mut record, b"x");
@@ -216,11 +198,9 @@ fn a_forwarded_request_gets_the_reply_of_its_clients_version() {
         (2, 1, stale, lags),
     ] {
         let hello = Hello {
-            lane: Lane::Client.code(),
-            version_min: 1,
             version_max,
             shard,
-            ..Hello::default()
+            ..hello()
         };
         let mut greeting = BytesMut::new();
         FrameWriter::new(ClusterTag::UNKNOWN).write(&hello, &mut greeting);
@@ -257,11 +237,9 @@ fn a_forwarded_request_gets_the_reply_of_its_clients_version() {
 
 #[test]
 fn a_late_copy_of_a_refused_trim_deletes_nothing() {
-    let home = tempdir();
-    let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
-    let _served = nodes.serve_all(current(), "");
-    nodes.run(current(), "append a", "1\n");
-    let address = nodes.addresses[0].clone();
+    let fleet = Fleet::start(1, "--logs a");
+    fleet.feed("append a", "1\n");
+    let address = fleet.addresses["n1"].clone();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let trim = format!(
         "log trim a --before 3 --endpoints {}",
@@ -281,20 +259,16 @@ fn a_late_copy_of_a_refused_trim_deletes_nothing() {
         }
         sent
     });
-    assert_refused(
-        &feed(&mut command(current(), &trim), b""),
-        &["nothing was trimmed"],
+    fleet.fails(5, &trim, "nothing was trimmed");
+    fleet.feed("append a", "2\n3\n4\n");
+    let first_offset = exchange(
+        &fleet.addresses["n1"],
+        &recorder.join().unwrap(),
+        |message| match message {
+            Message::TrimReply(it) => Some(it.first_offset.to_native()),
+            _ => None,
+        },
     );
-    nodes.run(current(), "append a", "2\n3\n4\n");
-    let first_offset =
-        exchange(
-            &nodes.addresses[0],
-            &recorder.join().unwrap(),
-            |message| match message {
-                Message::TrimReply(it) => Some(it.first_offset.to_native()),
-                _ => None,
-            },
-        );
     assert_eq!(first_offset, 0);
-    assert_eq!(nodes.run(current(), "read a", ""), "1\n2\n3\n4\n");
+    assert_eq!(fleet.run("read a"), "1\n2\n3\n4\n");
 }

@@ -59,14 +59,7 @@ fn a_lease_excludes_others_across_failovers_until_it_expires() {
 
 fn candidate(fleet: &Fleet, args: &str, script: &str) -> (Served, BufReader<ChildStdout>) {
     let mut elect = fleet.command(&format!("elect {args} -- sh -c"));
-    let mut child = elect
-        .arg(script)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let lines = BufReader::new(child.stdout.take().unwrap());
-    (Served(child), lines)
+    Served::spawn(elect.arg(script).stdin(Stdio::piped()))
 }
 
 #[test]

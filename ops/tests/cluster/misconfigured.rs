@@ -2,14 +2,14 @@
 //! is lost.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use ringwood_testing::{
-    Nodes, Served, command, current, eventually, feed, json, skip, start, stderr, succeed, tempdir,
-    unused_address,
+    Nodes, Served, command, current, eventually, exits, feed, json, runtime, skip, start, stderr,
+    succeed, tempdir, unused_address,
 };
 
 #[track_caller]
@@ -188,10 +188,7 @@ fn a_client_finds_a_node_that_starts_late_behind_a_forwarded_port() {
         unused_address()
     );
     let _first = nodes.serve(current(), 0, &format!("{args} --listen {n1}"));
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = runtime();
     let builder = ringwood_net::client::Client::builder().endpoints(&nodes.addresses);
     let client = runtime.block_on(builder.connect()).unwrap();
     assert!(runtime.block_on(client.status())[1].result.is_err());
@@ -220,19 +217,9 @@ fn a_peer_is_found_once_its_name_resolves_even_among_dead_addresses() {
     fs::write(home.path().join("nss"), "hosts: files\n").unwrap();
     let script =
         r#"mount --bind hosts /etc/hosts && mount --bind nss /etc/nsswitch.conf && exec "$@""#;
-    let mut serve = Command::new("unshare");
-    serve.args([
-        "-rm",
-        "sh",
-        "-c",
-        script,
-        "sh",
-        current(),
-        "serve",
-        "n1",
-        "--dial",
-        &format!("n2=peer.test:{port}"),
-    ]);
+    let mut serve = command("unshare", "-rm sh -c");
+    serve.args([script, "sh", current(), "serve", "n1"]);
+    serve.args(["--dial", &format!("n2=peer.test:{port}")]);
     let _first = start(serve.current_dir(home.path()).env("RESOLV_MULTI", "on"));
     let second = nodes.serve(current(), 1, "");
     await_reason(&nodes, "n2 is up, but has no working connection from n1");
@@ -264,14 +251,9 @@ fn init_takes_a_mount_point_and_a_typo_in_node_toml_is_kept_and_located() {
     ] {
         let edited = valid.replace(right, typo);
         fs::write(&path, &edited).unwrap();
-        let refused = feed(command(current(), "serve").arg(&nodes.dirs[0]), b"");
         let line = 1 + valid.lines().position(|line| line.contains(right)).unwrap();
-        assert_eq!(refused.status.code(), Some(5));
-        assert!(
-            stderr(&refused).contains(&format!("line {line}")),
-            "{}",
-            stderr(&refused)
-        );
+        let mut serve = command(current(), "serve");
+        exits(serve.arg(&nodes.dirs[0]), "", 5, &format!("line {line}"));
         assert_eq!(fs::read_to_string(&path).unwrap(), edited);
     }
     // A typo that keeps the length looks like disk corruption: the node starts from the copy.
@@ -293,13 +275,8 @@ fn init_takes_a_mount_point_and_a_typo_in_node_toml_is_kept_and_located() {
 #[test]
 fn dev_avoids_a_temporary_directory_in_memory() {
     let mut dev = command(current(), "dev --nodes 1 --shards 1 --port 0");
-    let mut served = Served(
-        dev.env("TMPDIR", "/dev/shm")
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap(),
-    );
-    let mut lines = BufReader::new(served.0.stdout.take().unwrap()).lines();
+    let (served, stdout) = Served::spawn(dev.env("TMPDIR", "/dev/shm"));
+    let mut lines = stdout.lines();
     let dir = lines
         .find_map(|line| Some(line.ok()?.strip_prefix("  data in ")?.to_owned()))
         .unwrap();

@@ -1,13 +1,18 @@
 //! `inspect`, `verify` and `dump` on the files of a real node: running, stopped and corrupted.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use ringwood_testing::{Dev, eventually, feed, json, ringwood, setting, stderr, tempdir};
+use ringwood_testing::{
+    Dev, Fleet, command, current, eventually, exits, feed, json, ringwood, setting, stderr,
+    succeed, tempdir,
+};
 use rustix::process::Signal;
 use serde_json::Value;
+
+use crate::rebuild::open;
 
 /// Of 1 KiB each: enough for three segment writes, and few enough to stay in the journal too.
 const RECORD_COUNT: u64 = 7_000;
@@ -18,22 +23,14 @@ pub(crate) fn run(args: &[&str], path: &Path) -> Output {
 
 /// Runs an offline command, checks its exit code, and returns its JSON document.
 pub(crate) fn document(args: &[&str], path: &Path, code: i32) -> Value {
-    let output = run(&[args, &["-o", "json"]].concat(), path);
-    let errors = stderr(&output);
-    assert_eq!(
-        output.status.code(),
-        Some(code),
-        "{args:?} {}: {errors}",
-        path.display()
-    );
-    json(&output)
+    let mut command = ringwood("");
+    command.args(args).args(["-o", "json"]).arg(path);
+    json(&exits(&mut command, "", code, ""))
 }
 
 /// The JSON lines that `dump` prints for a file.
 pub(crate) fn dump(path: &Path) -> Vec<Value> {
-    let output = run(&["dump", "-o", "json"], path);
-    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    let text = String::from_utf8(output.stdout).unwrap();
+    let text = succeed(command(current(), "dump -o json").arg(path), "");
     text.lines()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect()
@@ -48,11 +45,7 @@ pub(crate) fn number(value: &Value) -> u64 {
 }
 
 pub(crate) fn flip(path: &Path, byte: u64) {
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open(path)
-        .unwrap();
+    let file = open(path);
     let mut value = [0];
     file.read_exact_at(&mut value, byte).unwrap();
     file.write_all_at(&[value[0] ^ 0x20], byte).unwrap();
@@ -74,9 +67,7 @@ pub(crate) fn await_checkpoint(node: &Path, offset: u64) -> Value {
 /// Runs a node until some of its records are in a segment, stops it, and returns its directory.
 fn stopped_node(home: &Path) -> PathBuf {
     let dev = Dev::start_sparse(home, 1, &[]);
-    let count = RECORD_COUNT.to_string();
-    let appended = dev.run(&["append", "log-0", "--count", &count, "--size", "1KiB"]);
-    assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
+    dev.run(&format!("append log-0 --count {RECORD_COUNT} --size 1KiB"));
     let node = home.join("node-1");
 
     // `inspect` works on a running node, and `verify` is refused.
@@ -199,19 +190,9 @@ fn offline_tools_describe_a_stopped_node_and_locate_its_damage() {
 
     // Missing files, then a truncated segment.
     let away = node.join("away");
-    for (name, code) in [
-        ("log-1/segment-00000000", 4),
-        ("journal-2", 4),
-        ("node.toml", 4),
-    ] {
+    for name in ["log-1/segment-00000000", "journal-2", "node.toml"] {
         fs::rename(node.join(name), &away).unwrap();
-        let output = run(&["verify"], &node);
-        assert_eq!(
-            output.status.code(),
-            Some(code),
-            "{name}: {}",
-            stderr(&output)
-        );
+        exits(command(current(), "verify").arg(&node), "", 4, "");
         document(&["inspect"], &node, 4);
         fs::rename(&away, node.join(name)).unwrap();
     }
@@ -261,18 +242,8 @@ fn check_random_corruption(path: &Path, whole: &[u8]) {
             }
         }
         fs::write(path, &image).unwrap();
-        for args in [
-            &["dump"][..],
-            &["dump", "--records"],
-            &["dump", "-o", "json"],
-        ] {
-            let output = run(args, path);
-            assert_eq!(
-                output.status.code(),
-                Some(0),
-                "{args:?}: {}",
-                stderr(&output)
-            );
+        for args in ["dump", "dump --records", "dump -o json"] {
+            succeed(command(current(), args).arg(path), "");
         }
         let output = run(&["inspect"], path);
         assert!(
@@ -331,8 +302,7 @@ fn check_fifos(node: &Path, aside: &Path) {
     for name in ["journal-0", "pins", "log-1/segment-00000000"] {
         let path = node.join(name);
         fs::rename(&path, aside).unwrap();
-        let made = Command::new("mkfifo").arg(&path).status();
-        assert!(made.unwrap().success());
+        succeed(Command::new("mkfifo").arg(&path), "");
         let found = document(&["verify"], node, 4);
         let bad = found["bad"].as_array().unwrap();
         assert!(bad.iter().any(|bad| bad["file"] == name), "{found:#}");
@@ -345,17 +315,8 @@ fn check_fifos(node: &Path, aside: &Path) {
 
 #[test]
 fn a_directory_that_has_never_been_served_verifies() {
-    let home = tempdir();
-    let node = home.path().join("node-1");
-    let made = ringwood("")
-        .arg("init")
-        .arg(&node)
-        .args(["--cluster", "c", "--node", "node-1"])
-        .args(["--voters", "node-1=127.0.0.1:7401"])
-        .output();
-    let made = made.unwrap();
-    assert_eq!(made.status.code(), Some(0), "{}", stderr(&made));
-    let found = document(&["verify"], &node, 0);
+    let fleet = Fleet::init(1, "");
+    let found = document(&["verify"], &fleet.dir("n1"), 0);
     assert!(
         found["notes"]
             .to_string()

@@ -13,7 +13,7 @@ use ringwood_net::client::Client;
 use ringwood_net::ring::{IoBackend, Ring, RingOptions, SpinMode};
 use ringwood_testing::{
     HANG_TIMEOUT, Nodes, Served, command, current, eventually, feed, pid_of, skip,
-    skip_journal_fill, stderr, tempdir, unused_address,
+    skip_journal_fill, spawn_piped, stderr, tempdir, unused_address,
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
@@ -29,7 +29,7 @@ fn has_sqpoll() -> bool {
 }
 
 /// The directory in /proc of the process's thread whose name starts with `prefix`.
-fn thread_of(process: u32, prefix: &str) -> PathBuf {
+pub(crate) fn thread_of(process: u32, prefix: &str) -> PathBuf {
     let threads = fs::read_dir(format!("/proc/{process}/task")).unwrap();
     let mut threads = threads.map(|thread| thread.unwrap().path());
     let name_of = |thread: &Path| fs::read_to_string(thread.join("comm")).unwrap_or_default();
@@ -39,7 +39,7 @@ fn thread_of(process: u32, prefix: &str) -> PathBuf {
 }
 
 /// A field of the thread's `status` file.
-fn field_of(thread: &Path, name: &str) -> String {
+pub(crate) fn field_of(thread: &Path, name: &str) -> String {
     let status = fs::read_to_string(thread.join("status")).unwrap();
     let value = status.lines().find_map(|line| line.strip_prefix(name));
     value.expect(name).trim().to_owned()
@@ -200,13 +200,7 @@ fn a_polled_node_shows_its_parts_pins_both_threads_and_sleeps_when_idle() {
         &format!("-c {first},{second} {} serve --poll", current()),
     );
     skip_journal_fill(&nodes.dirs[0]);
-    let mut node = Served(
-        serve
-            .arg(&nodes.dirs[0])
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap(),
-    );
+    let mut node = Served(spawn_piped(serve.arg(&nodes.dirs[0])));
     let mut lines = BufReader::new(node.0.stderr.take().unwrap()).lines();
     assert!(lines.any(|it| it.unwrap().contains("slow without spare cores")));
     drop(node);

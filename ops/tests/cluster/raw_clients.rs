@@ -1,13 +1,13 @@
 //! Version 1 clients on plain sockets: forwarding between shards, and the limits on clients.
 
-use ringwood_core::frame::client::{Append, Fetch, StatusRequest};
+use ringwood_core::frame::client::{Append, Fetch};
 use ringwood_core::frame::code::{NotCommittedReason, Outcome};
 use ringwood_core::log::block::write_record;
 use ringwood_testing::wire::{Answer, Wire};
-use ringwood_testing::{
-    Fleet, HANG_TIMEOUT, Nodes, Served, current, eventually, feed, pid_of, stderr, tempdir,
-};
+use ringwood_testing::{Fleet, Served, eventually, feed, pid_of, stderr};
 use rustix::process::{Resource, Rlimit, prlimit};
+
+use crate::polled::field_of;
 
 const RECORD_SIZE: usize = 1_000_000;
 
@@ -35,26 +35,14 @@ fn fetch(group: u32, from: u64) -> Fetch {
 }
 
 fn peak_mib(node: &Served) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", node.0.id())).unwrap();
-    let line = status
-        .lines()
-        .find(|line| line.starts_with("VmHWM:"))
-        .unwrap();
-    line.split_whitespace()
-        .nth(1)
-        .unwrap()
-        .parse::<u64>()
-        .unwrap()
-        >> 10
+    let peak = field_of(format!("/proc/{}", node.0.id()).as_ref(), "VmHWM:");
+    peak.trim_end_matches(" kB").parse::<u64>().unwrap() >> 10
 }
 
 #[test]
 fn one_connection_reaches_every_shard_even_with_more_in_flight_than_the_queues_hold() {
-    let home = tempdir();
-    let nodes = Nodes::init(current(), home.path(), 1, "--shards 3 --logs a,b");
-    let _served = nodes.serve_all(current(), "");
-    let mut wire = Wire::greet(&nodes.addresses[0]);
-    wire.set_timeout(HANG_TIMEOUT);
+    let fleet = Fleet::start(1, "--shards 3 --logs a,b");
+    let mut wire = Wire::greet(&fleet.addresses["n1"]);
     let frames: Vec<_> = (1..=40)
         .map(|producer| append_frame(&mut wire, 2, producer))
         .collect();
@@ -73,36 +61,31 @@ fn one_connection_reaches_every_shard_even_with_more_in_flight_than_the_queues_h
     assert!(committed.len() >= 10 && committed.is_sorted_by_key(|(_, producer)| producer));
     for (offset, byte) in &committed {
         wire.send(&fetch(2, *offset));
-        let Answer::Fetch(_, found) = wire.receive() else {
-            panic!("not a fetch reply")
-        };
+        let (_, found) = wire.fetched();
         assert!(found.records[0] == (*offset, vec![*byte; RECORD_SIZE]));
     }
-    wire.send(&StatusRequest { request: 1 });
-    let Answer::Status(status) = wire.receive() else {
-        panic!("not a status")
-    };
+    let status = wire.status();
     let ends = status.groups.iter().map(|log| (log.group, log.end_offset));
     assert!(ends.eq([(1, 0), (2, committed.len() as u64)]));
 }
 
 #[test]
 fn stalled_writers_and_readers_stay_within_the_budget_while_others_work() {
-    let home = tempdir();
-    let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
-    let served = nodes.serve_all(current(), "--client-memory 32MiB");
+    let mut fleet = Fleet::init(1, "--logs a");
+    fleet.serve("n1", "--client-memory 32MiB");
+    fleet.await_health();
     let record = format!("{}\n", "x".repeat(RECORD_SIZE));
-    nodes.run(current(), "append a", &record.repeat(3));
-    let before = peak_mib(&served[0]);
-    let frame = append_frame(&mut Wire::greet(&nodes.addresses[0]), 1, 7);
-    let connect = || Wire::greet(&nodes.addresses[0]);
+    fleet.feed("append a", &record.repeat(3));
+    let before = peak_mib(&fleet.running["n1"]);
+    let frame = append_frame(&mut Wire::greet(&fleet.addresses["n1"]), 1, 7);
+    let connect = || Wire::greet(&fleet.addresses["n1"]);
 
     let mut writers: Vec<Wire> = (0..200).map(|_| connect()).collect();
     std::thread::scope(|scope| {
         for writer in &mut writers {
             scope.spawn(|| writer.send_bytes(&frame[..RECORD_SIZE]));
         }
-        nodes.run(current(), "append a", &record);
+        fleet.feed("append a", &record);
     });
     let mut readers: Vec<Wire> = (0..40).map(|_| connect()).collect();
     for _ in 0..12 {
@@ -111,11 +94,11 @@ fn stalled_writers_and_readers_stay_within_the_budget_while_others_work() {
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
     }
-    nodes.run(current(), "append a", &record);
-    assert!(nodes.run(current(), "read a --timeout 60s", "") == record.repeat(5));
+    fleet.feed("append a", &record);
+    assert!(fleet.run("read a --timeout 60s") == record.repeat(5));
     // Without the budget, either group takes 200 MiB. The margin covers one turn's fetches and
     // the journal's buffers.
-    let grown = peak_mib(&served[0]) - before;
+    let grown = peak_mib(&fleet.running["n1"]) - before;
     assert!(grown < 100, "{grown} MiB");
 }
 

@@ -3,36 +3,34 @@
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
+use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
 use ringwood_testing::{
-    Dev, Served, await_death, eventually, feed, json, ringwood, stderr, tempdir,
+    Dev, Served, await_death, eventually, exits, feed, json, ringwood, stderr, tempdir,
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
+
+use crate::offline::number;
 
 /// Enough 1 KiB records to exceed a segment of 16 MiB.
 const RECORD_COUNT: &str = "21000";
 pub(crate) const SECTOR_SIZE: u64 = 4096;
 
-fn verify(node: &Path, donors: &str) -> Output {
+fn verify(node: &Path, donors: &str) -> Command {
     let mut command = ringwood("");
     command.args(["verify", "-o", "json"]).arg(node);
     if !donors.is_empty() {
         command.args(["--repair-from", donors]);
     }
-    feed(&mut command, b"")
+    command
 }
 
 /// Runs `verify`, checks its exit code, and returns its document.
 fn verified(node: &Path, donors: &str, code: i32) -> Value {
-    let output = verify(node, donors);
-    let errors = stderr(&output);
-    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{errors}{stdout}");
-    json(&output)
+    json(&exits(&mut verify(node, donors), "", code, ""))
 }
 
 fn files(found: &Value, list: &str) -> Vec<String> {
@@ -41,7 +39,7 @@ fn files(found: &Value, list: &str) -> Vec<String> {
     list.iter().map(name).collect()
 }
 
-fn open(path: &Path) -> File {
+pub(crate) fn open(path: &Path) -> File {
     let file = OpenOptions::new().read(true).write(true).open(path);
     file.unwrap()
 }
@@ -64,15 +62,13 @@ fn await_growth(path: &Path, size: u64) -> u64 {
 }
 
 fn append(dev: &Dev, count: &str) {
-    let appended = dev.run(&["append", "log-0", "--count", count, "--size", "1KiB"]);
-    assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
+    dev.run(&format!("append log-0 --count {count} --size 1KiB"));
 }
 
 /// Appends `RECORD_COUNT` records. The pause makes the nodes copy them instead of linking the journal.
 fn fill_first_segment(dev: &Dev, home: &Path) {
     let alter = "topic alter log -c retention.bytes=10000000000 -c segment.bytes=16777216 --yes";
-    let altered = dev.run(&Vec::from_iter(alter.split(' ')));
-    assert_eq!(altered.status.code(), Some(0), "{}", stderr(&altered));
+    dev.run(alter);
     append(dev, "4000");
     for (name, ..) in &dev.nodes {
         await_growth(&home.join(name).join("log-1/segment-00000000"), 1);
@@ -137,7 +133,8 @@ fn a_stopped_nodes_segments_are_rebuilt_from_running_nodes() {
     }
 
     without_donors(&node, &first);
-    in_use(&home.path().join(&dev.nodes[0].0), &donors);
+    let mut in_use = verify(&home.path().join(&dev.nodes[0].0), &donors);
+    exits(&mut in_use, "", 5, "is in use by another process");
     kill_during_repair(&node, &first, &donors);
 
     // Damage the active segment near its start, since its end may not be checkpointed.
@@ -178,8 +175,7 @@ fn a_trimmed_logs_missing_first_segment_is_rebuilt() {
         await_growth(&segment(1), 1);
         await_growth(&segment(1), 18_800 * 1024 - size_of(&segment(0)));
     }
-    let trimmed = dev.run(&["log", "trim", "log-0", "--before", "17000"]);
-    assert_eq!(trimmed.status.code(), Some(0), "{}", stderr(&trimmed));
+    dev.run("log trim log-0 --before 17000");
     dev.await_status(0);
     let await_deletion = |name: &str, number: u32| {
         let path = home
@@ -192,9 +188,7 @@ fn a_trimmed_logs_missing_first_segment_is_rebuilt() {
         let node = home.path().join(name);
         await_deletion(name, 0);
         let found = feed(ringwood("").args(["inspect", "-o", "json"]).arg(&node), b"");
-        let begin = json(&found)["logs"][0]["segments"][0]["first_index"].clone();
-        let begin = begin.as_str().unwrap().parse::<u64>();
-        begin.unwrap()
+        number(&json(&found)["logs"][0]["segments"][0]["first_index"])
     };
     let last = dev.nodes.iter().max_by_key(|(name, ..)| begins_at(name));
     let (name, _, pid) = last.unwrap();
@@ -227,8 +221,7 @@ fn a_trimmed_logs_missing_first_segment_is_rebuilt() {
     repair_first(destroy_snapshot);
     serve_while(&dev, &node, || {});
     // Once no peer has the snapshot, the repair fails, but the node still starts.
-    let trimmed = dev.run(&["log", "trim", "log-0", "--before", "41000"]);
-    assert_eq!(trimmed.status.code(), Some(0), "{}", stderr(&trimmed));
+    dev.run("log trim log-0 --before 41000");
     for (donor, ..) in dev.nodes.iter().filter(|(other, ..)| other != name) {
         await_deletion(donor, 1);
     }
@@ -245,18 +238,10 @@ fn without_donors(node: &Path, segment: &PathBuf) {
     let whole = fs::read(segment).unwrap();
     fill(segment, 1 << 20, 9_000);
     let corrupted = fs::read(segment).unwrap();
-    let output = verify(node, "127.0.0.1:1");
-    assert_eq!(output.status.code(), Some(3), "{}", stderr(&output));
-    assert!(stderr(&output).contains("\n  fix: "));
+    exits(&mut verify(node, "127.0.0.1:1"), "", 3, "\n  fix: ");
     assert!(fs::read(segment).unwrap() == corrupted);
     fs::write(segment, &whole).unwrap();
     verified(node, "", 0);
-}
-
-fn in_use(node: &Path, donors: &str) {
-    let output = verify(node, donors);
-    assert_eq!(output.status.code(), Some(5), "{}", stderr(&output));
-    assert!(stderr(&output).contains("is in use by another process"));
 }
 
 /// A killed repair leaves the old file or the new one, and can be repeated.
@@ -265,18 +250,10 @@ fn kill_during_repair(node: &Path, segment: &Path, donors: &str) {
         for place in 1..20 {
             fill(segment, size_of(segment) / 20 * place, 9_000);
         }
-        let mut process = ringwood("")
-            .arg("verify")
-            .arg(node)
-            .args(["--repair-from", donors])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
+        let repair = Served::spawn(&mut verify(node, donors));
         thread::sleep(Duration::from_millis(delay_ms));
-        let _ = process.kill();
-        process.wait().unwrap();
-        let found = verify(node, "");
+        drop(repair);
+        let found = feed(&mut verify(node, ""), b"");
         let code = found.status.code();
         assert!(code == Some(4) || code == Some(0), "{}", stderr(&found));
         let bad = files(&json(&found), "bad");

@@ -2,6 +2,8 @@
 
 use ringwood_testing::{Fleet, command, eventually, succeed};
 
+use crate::offline::number;
+
 #[test]
 fn one_survivor_restarts_the_cluster_and_the_old_majority_is_shut_out() {
     let mut fleet = Fleet::start(3, "--logs a");
@@ -16,13 +18,7 @@ fn one_survivor_restarts_the_cluster_and_the_old_majority_is_shut_out() {
     fleet.fails(5, "recover n1 --confirm c", "in use");
     fleet.kill("n1");
     fleet.feed("append b", "lost\n");
-    let token = |fleet: &Fleet| {
-        fleet.json("lease acquire job --holder h")["token"]
-            .as_str()
-            .unwrap()
-            .parse::<u64>()
-            .unwrap()
-    };
+    let token = |fleet: &Fleet| number(&fleet.json("lease acquire job --holder h")["token"]);
     let old_token = token(&fleet);
     fleet.fails(5, "recover n1 --confirm c", "still running");
     fleet.running.clear();

@@ -3,42 +3,43 @@
 use std::path::Path;
 
 use ringwood_testing::file_system::file_systems;
-use ringwood_testing::{Nodes, Served, command, current, eventually, feed, json, succeed, tempdir};
+use ringwood_testing::{Fleet, Served, eventually, tempdir};
 
 fn segment_count(dir: &Path, group: u32) -> usize {
     std::fs::read_dir(dir.join(format!("log-{group}"))).map_or(0, Iterator::count)
 }
 
-fn log_field(nodes: &Nodes, position: usize, field: &str) -> Option<u64> {
-    let status = json(&feed(&mut nodes.client(current(), "status -o json"), b""));
+fn log_field(fleet: &Fleet, position: usize, field: &str) -> Option<u64> {
+    let status = fleet.json("status");
     status["logs"][position][field].as_str()?.parse().ok()
 }
 
 #[test]
 fn retention_by_age_expires_quiet_logs() {
-    let home = tempdir();
-    let nodes = Nodes::init(current(), home.path(), 3, "--logs large,small,young");
+    let names = ["n1", "n2", "n3"];
+    let mut fleet = Fleet::init(3, "--logs large,small,young");
     let args = "--retain-for large=2s,small=2s,young=1h";
-    let mut served = nodes.serve_all(current(), args);
-    drop(served.pop());
-    nodes.run(current(), "append young", "kept\n");
-    nodes.run(current(), "append small", "expires\n");
-    nodes.run(current(), "append large --count 5000 --size 1000", "");
+    names.iter().for_each(|name| fleet.serve(name, args));
+    fleet.await_health();
+    fleet.kill("n3");
+    fleet.feed("append young", "kept\n");
+    fleet.feed("append small", "expires\n");
+    fleet.run("append large --count 5000 --size 1000");
     eventually("the records expire and their files are deleted", || {
-        nodes
-            .dirs
-            .iter()
+        let dirs = names.map(|name| fleet.dir(name));
+        dirs.iter()
             .all(|dir| segment_count(dir, 1) + segment_count(dir, 2) == 0)
-            && [0, 1].map(|log| log_field(&nodes, log, "first_offset")) == [Some(5_000), Some(1)]
+            && [0, 1].map(|log| log_field(&fleet, log, "first_offset")) == [Some(5_000), Some(1)]
     });
 
     // The node that was down catches up with logs that have no segment left. The quorum needs it.
-    served.into_iter().for_each(Served::end);
-    succeed(command(current(), "verify").arg(&nodes.dirs[0]), "");
-    let _served = [1, 2].map(|position| nodes.serve(current(), position, ""));
-    nodes.run(current(), "append large", "next\n");
-    assert_eq!(nodes.run(current(), "read large --from 5000", ""), "next\n");
-    assert_eq!(nodes.run(current(), "read young --from 0", ""), "kept\n");
+    let running = std::mem::take(&mut fleet.running);
+    running.into_values().for_each(Served::end);
+    fleet.run("verify n1");
+    names[1..].iter().for_each(|name| fleet.serve(name, ""));
+    fleet.feed("append large", "next\n");
+    assert_eq!(fleet.run("read large --from 5000"), "next\n");
+    assert_eq!(fleet.run("read young --from 0"), "kept\n");
 }
 
 #[test]
@@ -47,49 +48,44 @@ fn trimming_frees_a_full_disk_whose_logs_have_one_segment_each() {
     let Some(file_systems) = file_systems(home.path(), 1) else {
         return;
     };
-    let nodes = Nodes::init(current(), &home.path().join("node-1"), 1, "--logs a,b,c,d");
-    let _served = nodes.serve_all(current(), "");
+    let mut fleet = Fleet::init(1, "--logs a,b,c,d");
+    let dir = home.path().join("node-1");
+    fleet.move_to("n1", &dir);
+    fleet.serve("n1", "");
+    fleet.await_health();
     let logs = ["a", "b", "c", "d"];
     let append = |log| {
         let args = format!("append {log} --count 100 --size 64KiB --timeout 3s");
-        feed(&mut nodes.client(current(), &args), b"")
-            .status
-            .success()
+        fleet.succeeds(&args)
     };
     for log in logs {
-        nodes.run(
-            current(),
-            &format!("append {log} --count 100 --size 64KiB"),
-            "",
-        );
+        fleet.run(&format!("append {log} --count 100 --size 64KiB"));
     }
     // Hot logs wait for a link until the journal is idle.
     eventually("each log has a segment", || {
-        (1..=4).all(|group| segment_count(&nodes.dirs[0], group) > 0)
+        (1..=4).all(|group| segment_count(&dir, group) > 0)
     });
     file_systems[0].fill();
     // A slow machine times out too, so append until the alarm confirms the cause.
     eventually("status reports the full disk", || {
         let is_refused = logs.into_iter().cycle().take(100).any(|log| !append(log));
         assert!(is_refused, "the journal fills up");
-        let status = feed(&mut nodes.client(current(), "status"), b"");
+        let status = fleet.output("status");
         String::from_utf8_lossy(&status.stdout).contains("disk full")
     });
 
     // An append that timed out can still commit and move the end, so trim until nothing is left.
     eventually("all segments are deleted", || {
         for (position, log) in logs.into_iter().enumerate() {
-            let end = log_field(&nodes, position, "end_offset").unwrap();
-            if log_field(&nodes, position, "first_offset") != Some(end) {
-                nodes.run(current(), &format!("log trim {log} --before {end}"), "");
+            let end = log_field(&fleet, position, "end_offset").unwrap();
+            if log_field(&fleet, position, "first_offset") != Some(end) {
+                fleet.run(&format!("log trim {log} --before {end}"));
             }
         }
-        (1..=4).all(|group| segment_count(&nodes.dirs[0], group) == 0)
+        (1..=4).all(|group| segment_count(&dir, group) == 0)
     });
-    nodes.await_health(current());
-    nodes.run(current(), "append a --count 100 --size 64KiB", "");
+    fleet.await_health();
+    fleet.run("append a --count 100 --size 64KiB");
     // If the journal file ends meanwhile, the segment may have a link to it.
-    eventually("a segment is written", || {
-        segment_count(&nodes.dirs[0], 1) > 0
-    });
+    eventually("a segment is written", || segment_count(&dir, 1) > 0);
 }

@@ -70,7 +70,7 @@ pub(crate) fn serve(fleet: &mut Fleet, name: &str, args: &str) {
     fleet.running.insert(name.into(), served);
 }
 
-fn log_of(fleet: &Fleet, name: &str) -> String {
+pub(crate) fn log_of(fleet: &Fleet, name: &str) -> String {
     fs::read_to_string(fleet.dir(&format!("{name}.log"))).unwrap()
 }
 

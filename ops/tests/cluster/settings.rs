@@ -1,14 +1,12 @@
 //! Settings files, client profiles, and the temporary data of `dev`.
 
 use std::fs;
-use std::io::BufReader;
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::Stdio;
 
 use ringwood_testing::{
-    Fleet, Served, command, current, eventually, feed, next_line, pid_of, stderr, succeed, tempdir,
-    unused_address,
+    Fleet, Served, command, current, eventually, exits, feed, next_line, pid_of, stderr, succeed,
+    tempdir, unused_address,
 };
 use rustix::process::{Signal, kill_process};
 
@@ -37,17 +35,11 @@ fn a_node_runs_from_a_file_and_a_client_from_a_profile() {
         command.env("XDG_CONFIG_HOME", fleet.dir("config"));
         command
     };
-    let fails = |code, command: &mut std::process::Command, cause: &str| {
-        let output = feed(command, b"");
-        assert!(
-            output.status.code() == Some(code) && stderr(&output).contains(cause),
-            "{output:?}"
-        );
-    };
+    let fails = |code, args, cause| exits(&mut client(args), "", code, cause);
     let save =
         format!("profile save p --endpoints {address} --cluster c --tls-cert certs/admin.crt");
     succeed(client(&save).current_dir(fleet.dir("")), "");
-    fails(5, client(&save).current_dir(fleet.dir("")), "--force");
+    exits(client(&save).current_dir(fleet.dir("")), "", 5, "--force");
     eventually("the rack is announced", || {
         let members = feed(&mut client("--profile p member list"), b"").stdout;
         String::from_utf8_lossy(&members).contains("r1")
@@ -58,20 +50,13 @@ fn a_node_runs_from_a_file_and_a_client_from_a_profile() {
         "",
     );
     assert_eq!(read, "one\n");
-    fails(
-        5,
-        &mut client("read a --profile p --cluster other"),
-        "other",
-    );
+    fails(5, "read a --profile p --cluster other", "other");
     let mut elsewhere = client("read a --profile p --timeout 100ms");
-    fails(
-        3,
-        elsewhere.env("RINGWOOD_ENDPOINTS", "127.0.0.1:1"),
-        "overrides the endpoints",
-    );
+    elsewhere.env("RINGWOOD_ENDPOINTS", "127.0.0.1:1");
+    exits(&mut elsewhere, "", 3, "overrides the endpoints");
     fails(
         2,
-        &mut client("read a --profile q"),
+        "read a --profile q",
         "no profile 'q'\n  fix: use one of p",
     );
     let listed = succeed(client("profile list").env("RINGWOOD_PROFILE", "p"), "");
@@ -86,11 +71,11 @@ fn a_node_runs_from_a_file_and_a_client_from_a_profile() {
     .unwrap();
     fails(
         2,
-        &mut client("read a --profile p"),
+        "read a --profile p",
         "p.toml:2: unknown setting 'endpoint'",
     );
     succeed(&mut client("profile delete p"), "");
-    fails(2, &mut client("read a --profile p"), "no profile 'p'");
+    fails(2, "read a --profile p", "no profile 'p'");
 }
 
 #[test]
@@ -161,11 +146,7 @@ fn a_destructive_command_refuses_a_variable_that_names_another_cluster_than_the_
             "names cluster d",
         ),
     ] {
-        let output = feed(ringwood(args).envs(variable), b"");
-        assert!(
-            output.status.code() == Some(2) && stderr(&output).contains(cause),
-            "{output:?}"
-        );
+        exits(ringwood(args).envs(variable), "", 2, cause);
     }
     assert_eq!(
         succeed(&mut ringwood("--profile staging read a"), ""),
@@ -248,25 +229,13 @@ fn dev_deletes_its_temporary_data_however_it_ends_and_nothing_else() {
         taken.local_addr().unwrap().port()
     );
     for (signal, args) in [(Signal::KILL, "--processes"), (Signal::TERM, "")] {
-        let mut running = Served(
-            dev("--port 0")
-                .args(args.split_whitespace())
-                .stdout(Stdio::piped())
-                .spawn()
-                .unwrap(),
-        );
-        let mut stdout = BufReader::new(running.0.stdout.take().unwrap());
+        let (running, mut stdout) = Served::spawn(&mut dev(&format!("--port 0 {args}")));
         let dir = std::iter::repeat_with(|| next_line(&mut stdout))
             .find_map(|line| line.strip_prefix("  data in ").map(str::to_owned))
             .unwrap();
         assert!(next_line(&mut stdout).contains("to keep it, start with --dir"));
         // A failed start deletes its own directory, and leaves the running one alone.
-        assert_eq!(
-            feed(&mut dev(&format!("{failing} --processes")), b"")
-                .status
-                .code(),
-            Some(5)
-        );
+        exits(&mut dev(&format!("{failing} --processes")), "", 5, "");
         assert!(
             Path::new(&dir).join("node-1").exists() && names().len() == 3,
             "{:?}",

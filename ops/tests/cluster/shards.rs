@@ -5,10 +5,13 @@ use std::fs;
 
 use ringwood_net::client::Client;
 use ringwood_testing::{
-    Dev, Nodes, await_death, command, current, eventually, feed, json, stderr, succeed, tempdir,
+    Dev, Fleet, Nodes, await_death, command, current, eventually, exits, feed, json, runtime,
+    stderr, succeed, tempdir,
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
+
+use crate::polled::{field_of, thread_of};
 
 const TEXT: &str = include_str!("../../../LICENSE");
 
@@ -27,8 +30,7 @@ fn sixteen_logs_on_two_shards_survive_the_kill_of_every_node() {
     let dev = Dev::start(dir.path(), &["--shards", "2", "--processes"]);
     let logs: Vec<String> = (0..16).map(|number| format!("log-{number}")).collect();
     for log in &logs {
-        let appended = dev.feed(&["append", log], format!("{log}\n{TEXT}").as_bytes());
-        assert!(appended.status.success(), "{}", stderr(&appended));
+        dev.feed(&format!("append {log}"), &format!("{log}\n{TEXT}"));
     }
     let status = dev.await_status(0);
     assert_eq!(column(&status["nodes"], "shards"), [2, 2, 2]);
@@ -39,18 +41,11 @@ fn sixteen_logs_on_two_shards_survive_the_kill_of_every_node() {
     }
     dev.end(Signal::TERM);
 
-    let refused = feed(
-        command(current(), "dev --port 0 --shards 3 --dir").arg(dir.path()),
-        b"",
-    );
-    assert_eq!(refused.status.code(), Some(5));
-    assert!(stderr(&refused).contains("shard count is 2, not 3"));
+    let mut other = command(current(), "dev --port 0 --shards 3 --dir");
+    exits(other.arg(dir.path()), "", 5, "shard count is 2, not 3");
     let dev = Dev::start(dir.path(), &["--shards", "2"]);
     for log in &logs {
-        assert_eq!(
-            dev.run(&["read", log]).stdout,
-            format!("{log}\n{TEXT}").as_bytes()
-        );
+        assert_eq!(dev.run(&format!("read {log}")), format!("{log}\n{TEXT}"));
     }
     assert_eq!(dev.end(Signal::TERM), Some(0));
 }
@@ -120,43 +115,24 @@ fn tools_cover_every_shard_and_a_lost_or_swapped_shard_is_refused() {
 
 #[test]
 fn shard_threads_are_pinned_and_a_new_client_connects_to_the_owner() {
-    let home = tempdir();
-    let nodes = Nodes::init(current(), home.path(), 1, "--shards 2 --logs a,b");
-    let served = nodes.serve_all(current(), "");
-    let thread_field = |shard: usize, field: &str| {
-        let threads = fs::read_dir(format!("/proc/{}/task", served[0].0.id())).unwrap();
-        let mut statuses =
-            threads.filter_map(|task| fs::read_to_string(task.ok()?.path().join("status")).ok());
-        let status = statuses
-            .find(|it| it.starts_with(&format!("Name:\tshard-{shard} ")))
-            .unwrap();
-        status
-            .lines()
-            .find_map(|line| line.strip_prefix(field))
-            .unwrap()
-            .trim()
-            .to_owned()
-    };
+    let fleet = Fleet::start(1, "--shards 2 --logs a,b");
+    let pid = fleet.running["n1"].0.id();
     for (shard, cpu) in ringwood_net::node::cores_for(0, 1, 2)
         .into_iter()
         .enumerate()
     {
-        assert_eq!(thread_field(shard, "Cpus_allowed_list:"), cpu.to_string());
+        let thread = thread_of(pid, &format!("shard-{shard} "));
+        assert_eq!(field_of(&thread, "Cpus_allowed_list:"), cpu.to_string());
     }
     let sockets = || {
-        let files = fs::read_dir(format!("/proc/{}/fd", served[0].0.id())).unwrap();
+        let files = fs::read_dir(format!("/proc/{pid}/fd")).unwrap();
         let targets = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
         targets
             .filter(|target| target.to_string_lossy().starts_with("socket:"))
             .collect::<BTreeSet<_>>()
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    let client = runtime
-        .block_on(Client::builder().endpoints(&nodes.addresses).connect())
-        .unwrap();
+    let runtime = runtime();
+    let client = runtime.block_on(fleet.client());
     assert_eq!(runtime.block_on(client.end_offset("a")), Ok(0));
     let before = sockets();
     assert_eq!(runtime.block_on(client.end_offset("b")), Ok(0));
@@ -169,10 +145,7 @@ fn leaders_spread_around_an_explicit_transfer() {
     let home = tempdir();
     let nodes = Nodes::init(current(), home.path(), 3, "--logs a,b,c,d,e,f");
     let _served = nodes.serve_all(current(), "");
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = runtime();
     let client = runtime
         .block_on(Client::builder().endpoints(&nodes.addresses).connect())
         .unwrap();
@@ -205,12 +178,8 @@ fn shard_counts_out_of_range_are_usage_errors() {
         "sim",
     ] {
         for count in ["0", "65", "100000", "two"] {
-            let output = feed(
-                &mut command(current(), &format!("{verb} --shards {count}")),
-                b"",
-            );
-            assert_eq!(output.status.code(), Some(2));
-            assert!(stderr(&output).contains("expected 1 to 64 shards"));
+            let mut refused = command(current(), &format!("{verb} --shards {count}"));
+            exits(&mut refused, "", 2, "expected 1 to 64 shards");
         }
     }
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use ringwood_testing::file_system::file_systems;
 use ringwood_testing::http::scrape;
 use ringwood_testing::{
-    Fleet, Served, command, current, eventually, feed, pid_of, skip, skip_journal_fill, start,
-    stderr, succeed, tempdir, unused_address,
+    Fleet, Served, command, current, eventually, pid_of, skip, skip_journal_fill, start, stderr,
+    succeed, tempdir, unused_address,
 };
 use rustix::process::{Signal, kill_process};
 
@@ -75,11 +75,7 @@ pub(crate) fn await_waiting_deletions(fleet: &Fleet) {
 #[track_caller]
 fn await_failure(fleet: &Fleet, args: &str, cause: &str) {
     eventually(cause, || {
-        stderr(&feed(
-            &mut fleet.command(&format!("{args} --timeout 1s")),
-            b"",
-        ))
-        .contains(cause)
+        stderr(&fleet.output(&format!("{args} --timeout 1s"))).contains(cause)
     });
 }
 
@@ -195,10 +191,7 @@ fn records_in_s3_outlast_an_outage_and_a_replacement_until_they_expire() {
     });
     await_failure(&fleet, "read a", "the archive does not answer");
     assert_eq!(fleet.run("read a --from 2").lines().count(), 2);
-    let leader = fleet.json("log describe a")["leader"]
-        .as_str()
-        .unwrap()
-        .to_owned();
+    let leader = fleet.leader_of("a");
     fleet.register("n4", "");
     serve(&mut fleet, "n4", &s3);
     fleet.kill(&leader);

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use ringwood_core::catalog::Catalog;
 use ringwood_testing::{
-    Dev, Served, await_death, command, current, eventually, feed, json, pid_of, ringwood, start,
-    stderr, tempdir,
+    Dev, Served, await_death, command, current, eventually, json, pid_of, start, tempdir,
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
 use crate::corruption::places;
+use crate::offline::run;
 use crate::rebuild::{SECTOR_SIZE, fill};
 
 const LINE_COUNT: usize = 300;
@@ -38,19 +38,13 @@ fn stuck_log(dev: &Dev) -> String {
 
 /// Whether the durable-LSN marker covers the whole journal. Only then is a lost tail detected.
 fn is_marked_durable(dir: &Path) -> bool {
-    let inspect = |path: &Path| {
-        json(&feed(
-            ringwood("").args(["inspect", "-o", "json"]).arg(path),
-            b"",
-        ))
-    };
+    let inspect = |path: &Path| json(&run(&["inspect", "-o", "json"], path));
     let head = &inspect(dir)["journal"]["head"]["lsn"];
     head.is_string() && *head == inspect(&dir.join("journal.persist"))["durable_through"]["lsn"]
 }
 
-fn lines(log: &str) -> Vec<u8> {
-    let lines = (0..LINE_COUNT).map(|number| format!("{log} {number}\n"));
-    lines.collect::<String>().into_bytes()
+fn lines(log: &str) -> String {
+    String::from_iter((0..LINE_COUNT).map(|number| format!("{log} {number}\n")))
 }
 
 /// Kills a cluster, and destroys the last `lost_count` flushes of its first two nodes.
@@ -66,8 +60,7 @@ fn killed_without_last(home: &Path, lost_count: usize) -> (Dev, Vec<PathBuf>) {
     let served: Vec<_> = dirs.iter().map(serve).collect();
     dev.await_status(0);
     for log in LOGS {
-        let appended = dev.feed(&["append", log], &lines(log));
-        assert_eq!(appended.status.code(), Some(0), "{}", stderr(&appended));
+        dev.feed(&format!("append {log}"), &lines(log));
         dev.await_status(0);
     }
     eventually("the journals are marked durable", || {
@@ -105,7 +98,7 @@ fn a_majority_that_lost_one_flush_each_recovers_by_itself() {
     let served: Vec<_> = dirs.iter().map(|dir| Served::start(dir)).collect();
     dev.await_status(0);
     for log in LOGS {
-        assert!(dev.run(&["read", log]).stdout == lines(log));
+        assert!(dev.run(&format!("read {log}")) == lines(log));
     }
     served.into_iter().for_each(Served::end);
     assert_eq!(dev.end(Signal::TERM), Some(0));
@@ -116,21 +109,15 @@ fn accept_loss_resumes_logs_with_an_unsure_majority() {
     let home = tempdir();
     let (dev, dirs) = killed_without_last(home.path(), 2);
     let mut served: Vec<_> = dirs[..2].iter().map(|dir| Served::start(dir)).collect();
-    let accept = |args: &[&str]| dev.run(&[&["log", "accept-loss"], args].concat());
-    let early = accept(&[&stuck_log(&dev)]);
-    assert_eq!(early.status.code(), Some(5), "{}", stderr(&early));
-    let error = stderr(&early);
-    assert!(error.contains("node-3 is unreachable"), "{error}");
+    let early = format!("log accept-loss {}", stuck_log(&dev));
+    dev.fails(5, &early, "node-3 is unreachable");
 
     served.push(Served::start(&dirs[2]));
     // Leaves time for an election, which must not succeed.
     std::thread::sleep(Duration::from_secs(1));
     let log = stuck_log(&dev);
-    let refused = dev.run(&["append", &log, "--count", "1", "--timeout", "1s"]);
-    assert_eq!(refused.status.code(), Some(7), "{}", stderr(&refused));
-    let accepted = accept(&[&log]);
-    assert_eq!(accepted.status.code(), Some(0), "{}", stderr(&accepted));
-    let text = String::from_utf8_lossy(&accepted.stdout).into_owned();
+    dev.fails(7, &format!("append {log} --count 1 --timeout 1s"), "");
+    let text = dev.run(&format!("log accept-loss {log}"));
     assert!(text.starts_with(&format!("{log} goes on at ")), "{text}");
     let stored = |dir: &PathBuf| Catalog::decode(&std::fs::read(dir.join("catalog")).ok()?);
     eventually("the log has an epoch that starts at its end", || {
@@ -140,13 +127,12 @@ fn accept_loss_resumes_logs_with_an_unsure_majority() {
                 .any(|it| text.contains(&format!(" at {},", it.offset)))
         })
     });
-    let all = accept(&["--all"]);
-    assert_eq!(all.status.code(), Some(0), "{}", stderr(&all));
+    dev.run("log accept-loss --all");
     dev.await_status(0);
-    let again = accept(&["--all"]);
-    assert!(again.stdout.starts_with(b"nothing to accept: "));
+    let again = dev.run("log accept-loss --all");
+    assert!(again.starts_with("nothing to accept: "));
     for log in LOGS {
-        assert!(dev.run(&["read", log]).stdout == lines(log));
+        assert!(dev.run(&format!("read {log}")) == lines(log));
     }
     served.into_iter().for_each(Served::end);
     assert_eq!(dev.end(Signal::TERM), Some(0));

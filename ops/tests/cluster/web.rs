@@ -8,9 +8,7 @@ mod prometheus;
 mod read_cache;
 mod secure;
 
-use std::io::BufReader;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use ringwood_testing::http::scrape;
 use ringwood_testing::{Fleet, Served, command, current, next_line, skip, unused_address};
@@ -71,13 +69,8 @@ impl Cluster {
 
 /// Starts `sim --web`, and returns its address.
 fn start_simulator() -> (Served, String) {
-    let mut served = Served(
-        command(current(), "sim --web")
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap(),
-    );
-    let line = next_line(&mut BufReader::new(served.0.stdout.take().unwrap()));
+    let (served, mut stdout) = Served::spawn(&mut command(current(), "sim --web"));
+    let line = next_line(&mut stdout);
     let port = line.strip_prefix("ready http://127.0.0.1:").expect(&line);
     (served, format!("127.0.0.1:{}", port.trim_end_matches('/')))
 }

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use kafka_protocol::messages::MetadataRequest;
 use ringwood_kafka::Listener;
-use ringwood_net::{Cluster, ClusterOptions};
+use ringwood_net::Cluster;
 use ringwood_testing::kafka::Raw;
-use ringwood_testing::{embed_sharded, eventually, tempdir};
+use ringwood_testing::{cluster_options, embed_sharded, eventually, runtime, tempdir};
 use tempfile::TempDir;
 
 /// A node with two listener threads, and the topics `t` and `u`. The fields are dropped in this order.
@@ -34,11 +34,7 @@ impl Broker {
 
     fn start() -> Self {
         let dir = tempdir();
-        let options = ClusterOptions {
-            node_count: 1,
-            logs: vec!["t-0".into(), "u-0".into()],
-            ..ClusterOptions::default()
-        };
+        let options = cluster_options(1, &["t-0", "u-0"]);
         let cluster = embed_sharded(dir.path(), options, 2);
         let listener = Listener::bind(([127, 0, 0, 1], 0).into())
             .unwrap()
@@ -59,10 +55,7 @@ impl Broker {
     /// The bytes that the shards have returned to readers.
     fn read_size(&self) -> u64 {
         let observer = self.cluster.nodes()[0].as_ref().unwrap().observer();
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        let node = runtime.unwrap().block_on(observer.observe()).unwrap();
+        let node = runtime().block_on(observer.observe()).unwrap();
         node.shards
             .iter()
             .map(|it| it.state.counters.read_bytes)

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use ringwood_core::frame::code::{FetchOutcome, ReadMode};
-use ringwood_testing::wire::{Answer, Wire};
+use ringwood_testing::wire::Wire;
 use ringwood_testing::{HANG_TIMEOUT, setting};
 use rustix::process::Pid;
 
@@ -54,9 +54,7 @@ impl Nodes {
             while next < end {
                 assert!(started.elapsed() < HANG_TIMEOUT, "{endpoint} lacks {next}");
                 wire.fetch(GROUP, next, ReadMode::AnyReplica);
-                let Answer::Fetch(reply, found) = wire.receive() else {
-                    panic!("expected a fetch reply");
-                };
+                let (reply, found) = wire.fetched();
                 assert_eq!(reply.outcome, FetchOutcome::Ok as u8, "{endpoint} {next}");
                 // The returned block may start before the requested offset.
                 let begin = next;

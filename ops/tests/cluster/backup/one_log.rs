@@ -1,8 +1,6 @@
 //! Restores of single logs, and restores without some.
 
-use std::process::Stdio;
-
-use ringwood_testing::{Fleet, Served, eventually, feed, stderr, unused_address};
+use ringwood_testing::{Fleet, Served, eventually, stderr, unused_address};
 
 use super::stores::Location;
 
@@ -59,7 +57,7 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
     fleet.fails(4, restore, "offsets 1 to 1 of large");
     assert_eq!(fleet.json("log describe copy")["restoring"], true);
     eventually("a reader is told why it waits", || {
-        let output = feed(&mut fleet.command("read copy --timeout 300ms"), b"");
+        let output = fleet.output("read copy --timeout 300ms");
         stderr(&output).contains("being restored")
     });
     assert!(!fleet.succeeds("append copy --count 1 --timeout 300ms"));
@@ -116,17 +114,8 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
 
     // The restore continues, also after its leader has died.
     location.change(object, &|bytes| bytes[200] ^= 1);
-    let leader = fleet.json("log describe copy")["leader"]
-        .as_str()
-        .unwrap()
-        .to_owned();
-    let mut running = Served(
-        fleet
-            .command(restore)
-            .stdout(Stdio::null())
-            .spawn()
-            .unwrap(),
-    );
+    let leader = fleet.leader_of("copy");
+    let (mut running, _stdout) = Served::spawn(&mut fleet.command(restore));
     eventually("it continues", || {
         fleet.json("log describe copy")["end_offset"] != "1"
     });

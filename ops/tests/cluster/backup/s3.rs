@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ringwood_testing::{Fleet, command, current, skip_journal_fill, start, succeed, tempdir};
-
-use super::assert_fails;
+use ringwood_testing::{
+    Fleet, command, current, exits, skip_journal_fill, start, succeed, tempdir,
+};
 
 const CREDENTIALS: &str = r#"{"AccessKeyId":"lent","SecretAccessKey":"s","Token":"t","Expiration":"2999-01-01T00:00:00Z"}"#;
 
@@ -483,7 +483,7 @@ fn credentials_come_only_from_the_source_that_the_variables_name() {
         (&token("f"), 8, "position 4"),
         (&format!("{keys},ENDPOINT_URL=URL/{long}"), 3, "valid HTTP"),
     ] {
-        assert_fails(&mut list(variables), code, cause);
+        exits(&mut list(variables), "", code, cause);
         assert!(mock.take_requests().is_empty(), "{variables}");
     }
 }
@@ -505,11 +505,11 @@ fn the_fix_names_the_cause_of_a_refusal() {
         });
         let timeout = if status == 503 { "--timeout 2s" } else { "" };
         let list = command(current(), &format!("backup list s3://b {timeout}"));
-        assert_fails(&mut mock.configure(list), exit, fix);
+        exits(&mut mock.configure(list), "", exit, fix);
     }
     let mock = Mock::start(|_, _| Some(Fault::Refuse(404, "")));
     let mut list = mock.configure(command(current(), "backup list s3://b"));
-    assert_fails(&mut list, 8, "check AWS_METADATA_ENDPOINT");
+    exits(&mut list, "", 8, "check AWS_METADATA_ENDPOINT");
 }
 
 #[test]

@@ -5,11 +5,11 @@ use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
 use ringwood_testing::{
-    Fleet, HANG_TIMEOUT, Served, command, current, eventually, feed, json, skip, succeed, tempdir,
-    unused_address,
+    Fleet, HANG_TIMEOUT, Served, command, current, eventually, exits, feed, json, skip, succeed,
+    tempdir, unused_address,
 };
 
-use super::{assert_fails, bytes};
+use super::bytes;
 
 /// A location, and access to its objects behind the program's back.
 pub(crate) trait Location {
@@ -176,7 +176,7 @@ fn interrupt_and_corrupt(location: &dyn Location) {
         location.list("manifests").pop().unwrap()
     });
     if attempts.position(|last| last.ends_with(".partial")) == Some(0) {
-        assert_fails(&mut backup(&old, "verify", ""), 5, "no complete backup");
+        exits(&mut backup(&old, "verify", ""), "", 5, "no complete backup");
     }
     assert!(create(&old, "") < 33_000_000, "it starts from nothing");
     old.feed("append a", "last\n");
@@ -199,14 +199,19 @@ fn interrupt_and_corrupt(location: &dyn Location) {
         (&manifest, "is corrupt"),
     ] {
         location.change(name, &|bytes| bytes[100] ^= 1);
-        assert_fails(&mut backup(&old, "verify", ""), 4, cause);
-        assert_fails(&mut restore(&old), 4, cause);
+        exits(&mut backup(&old, "verify", ""), "", 4, cause);
+        exits(&mut restore(&old), "", 4, cause);
         assert_eq!(old.dir("d").read_dir().unwrap().count(), 0);
     }
-    assert_fails(&mut backup(&old, "create", ""), 4, "--full");
+    exits(&mut backup(&old, "create", ""), "", 4, "--full");
     location.change(&manifest, &|bytes| bytes[100] ^= 1);
     location.change(&object, &|bytes| bytes.truncate(9));
-    assert_fails(&mut backup(&old, "verify", ""), 4, "offsets 40 to 40 of a");
+    exits(
+        &mut backup(&old, "verify", ""),
+        "",
+        4,
+        "offsets 40 to 40 of a",
+    );
     assert!(create(&old, "--full") > 40_000_000);
 
     // A restore that is killed leaves no node, and can be repeated.
@@ -217,7 +222,7 @@ fn interrupt_and_corrupt(location: &dyn Location) {
         old.fails(5, "serve d", "restore");
         succeed(&mut restore(&old), "");
     }
-    assert_fails(&mut restore(&old), 5, "not empty");
+    exits(&mut restore(&old), "", 5, "not empty");
     let expected = old.run("read a");
     old.kill("n1");
     let address = voters.rsplit_once('=').unwrap().1;
@@ -261,6 +266,11 @@ fn s3_survives_interruption_and_shows_corruption() {
         ),
     ] {
         let mut verify = command(current(), &format!("backup verify {location}"));
-        assert_fails(verify.envs(s3.environment()).envs([variable]), code, cause);
+        exits(
+            verify.envs(s3.environment()).envs([variable]),
+            "",
+            code,
+            cause,
+        );
     }
 }

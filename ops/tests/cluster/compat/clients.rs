@@ -1,9 +1,8 @@
 //! The client of one version against the nodes of another.
 
-use std::io::BufReader;
-use std::process::Stdio;
-
-use ringwood_testing::{Nodes, Served, current, feed, json, next_line, stderr, tempdir};
+use ringwood_testing::{
+    Fleet, Nodes, Served, current, exits, feed, json, next_line, stderr, tempdir,
+};
 use serde_json::Value;
 
 use super::{assert_log, lines, release, released};
@@ -91,8 +90,7 @@ fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> V
     nodes.await_health(client);
     for (log, size) in [("a", 10), ("b", 5_000)] {
         let mut tail = nodes.client(client, &format!("tail {log} --from 0"));
-        let mut tail = Served(tail.stdout(Stdio::piped()).spawn().unwrap());
-        let mut followed = BufReader::new(tail.0.stdout.take().unwrap());
+        let (_tail, mut followed) = Served::spawn(&mut tail);
         let records = lines(0..500, size);
         nodes.run(client, &format!("append {log}"), &records);
         records
@@ -108,13 +106,7 @@ fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> V
         "read a --from 0",
         "log trim b --before 501",
     ] {
-        let output = feed(&mut nodes.client(client, refused), b"record\n");
-        assert_eq!(
-            output.status.code(),
-            Some(5),
-            "{refused}: {}",
-            stderr(&output)
-        );
+        exits(&mut nodes.client(client, refused), "record\n", 5, "");
     }
     let run = |(args, code, text): &Verb| {
         nodes.await_health(client);
@@ -217,16 +209,11 @@ fn work_both_ways(version: &str, verbs: &[Verb]) {
 #[test]
 fn the_0_1_1_client_lists_users_that_have_grants_on_transactions() {
     let Some(old) = &release("0.1.1") else { return };
-    let home = tempdir();
-    let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
-    let _served = nodes.serve_all(current(), "");
-    nodes.await_health(current());
-    nodes.run(
-        current(),
-        "user grant bob append --logs orders --transactions billing",
-        "",
-    );
-    let [by_old, by_new] = [old, current()].map(|binary| nodes.run(binary, "user list", ""));
+    let mut fleet = Fleet::start(1, "--logs a");
+    fleet.run("user grant bob append --logs orders --transactions billing");
+    let by_new = fleet.run("user list");
+    fleet.binary = old.clone();
+    let by_old = fleet.run("user list");
     assert!(
         by_old.contains("orders") && !by_old.contains("billing"),
         "{by_old}"

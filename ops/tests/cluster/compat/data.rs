@@ -8,8 +8,8 @@ use std::time::Instant;
 use ringwood_core::frame::sum::crc32c;
 use ringwood_net::client::Client;
 use ringwood_testing::{
-    HANG_TIMEOUT, Nodes, Served, command, current, eventually, feed, json, skip, skip_journal_fill,
-    start, stderr, succeed, tempdir, unused_address,
+    HANG_TIMEOUT, Nodes, Served, command, current, eventually, exits, feed, json, skip,
+    skip_journal_fill, start, succeed, tempdir, unused_address,
 };
 use serde_json::Value;
 
@@ -301,10 +301,11 @@ fn both_releases_refuse_a_new_or_upgraded_directory_and_change_nothing() {
         ] {
             for verb in ["serve", "unpin --node n1"] {
                 let mut refused = command("timeout", "60");
-                let output = feed(refused.arg(old).args(verb.split(' ')).arg(dir), b"");
-                assert!(
-                    output.status.code() == Some(5) && stderr(&output).contains(cause),
-                    "{old} {verb}: {output:?}"
+                exits(
+                    refused.arg(old).args(verb.split(' ')).arg(dir),
+                    "",
+                    5,
+                    cause,
                 );
             }
         }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use ringwood_core::topology::Level;
 use ringwood_testing::{
-    Fleet, Nodes, Served, command, current, eventually, feed, json, next_line, skip_journal_fill,
-    start, stderr, succeed, tempdir, unused_address,
+    Fleet, Nodes, Served, command, current, eventually, exits, feed, json, next_line,
+    skip_journal_fill, start, stderr, succeed, tempdir, unused_address,
 };
 
 use super::{assert_log, lines, release, released};
@@ -165,11 +165,7 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
         old,
         &format!("init --node n4 --address {address} --join {member}"),
     );
-    let refused = feed(join.arg(home.path().join("n4")), b"");
-    assert!(
-        refused.status.code() == Some(5) && stderr(&refused).contains("0.1.5"),
-        "{refused:?}"
-    );
+    exits(join.arg(home.path().join("n4")), "", 5, "0.1.5");
 
     // A node of 0.1.1 under a member's name is refused for its version.
     served.pop().unwrap().end();
@@ -201,7 +197,7 @@ fn a_node_can_go_back_to_0_1_2_after_a_refused_upgrade() {
     let Some(old) = release("0.1.2") else { return };
     let mut fleet = Fleet::start_with(&old, 3, "--shards 1");
     fleet.await_health();
-    let warning = stderr(&feed(&mut fleet.command("cluster upgrade"), b"")).to_string();
+    let warning = stderr(&fleet.output("cluster upgrade")).to_string();
     assert!(warning.contains("level stays below 5"), "{warning}");
     fleet.kill("n1");
     fleet.serve("n1", "");

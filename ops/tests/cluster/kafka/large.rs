@@ -6,7 +6,7 @@ use kafka_protocol::records::Record;
 use ringwood_net::client::{ReadRequest, StoredMessage};
 use ringwood_testing::http::{get_json, scrape};
 use ringwood_testing::kafka::{Raw, encode, fetch, produce, record, records};
-use ringwood_testing::{Fleet, current, eventually, feed, stderr, unused_address};
+use ringwood_testing::{Fleet, current, eventually, feed, runtime, stderr, unused_address};
 use serde_json::json;
 
 use super::Brokers;
@@ -50,7 +50,7 @@ fn values(raw: &mut Raw, topic: &str, offsets: &[i64]) -> Vec<Vec<Bytes>> {
 fn assert_released_clients_stop(fleet: &mut Fleet, log: &str) {
     for old in ["0.1.0", "0.1.1", "0.1.2"].into_iter().filter_map(release) {
         fleet.binary = old;
-        let output = feed(&mut fleet.command(&format!("read {log}")), b"");
+        let output = fleet.output(&format!("read {log}"));
         let is_clear = stderr(&output).contains("a record is above the size limit");
         assert!(is_clear && !output.status.success(), "{}", stderr(&output));
         assert_eq!(output.stdout, b"small\n");
@@ -134,10 +134,7 @@ fn large_records_pass_through_every_feature() {
     };
     assert_eq!(send(raw, "c", incompressible.clone(), 0), (0, 2));
     // This reader has the stub of the last record, which is then moved to the kept log.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = runtime();
     let client = runtime.block_on(fleet.client());
     let id = client.log_id("c-0").unwrap();
     let stub = runtime
@@ -158,7 +155,7 @@ fn large_records_pass_through_every_feature() {
     let page = runtime.block_on(client.complete(stub)).unwrap();
     assert!(page.decode::<StoredMessage>().unwrap().0[0].message.value == incompressible.value);
     assert!(values(raw, "c", &[2]) == [vec![incompressible.value.unwrap()]]);
-    let cleaned = feed(&mut fleet.command("read c-0"), b"").stdout;
+    let cleaned = fleet.output("read c-0").stdout;
     assert!(
         cleaned.starts_with(repeated.as_bytes())
             && cleaned.ends_with(format!("{}\nlast\n", &row[1..]).as_bytes())

@@ -12,7 +12,7 @@ use ringwood_core::catalog::access::{
 use ringwood_core::topology::Level;
 use ringwood_net::client::admin::Change;
 use ringwood_net::security::{Grant, Resource, Right};
-use ringwood_testing::{Fleet, eventually};
+use ringwood_testing::{Fleet, eventually, runtime};
 
 /// Each user, with what it has.
 type State = BTreeSet<(String, &'static str)>;
@@ -109,10 +109,7 @@ impl Access {
 
     /// Changes one thing of each kind. Before the upgrade there are only grants, which are never revoked.
     pub(super) fn change(&mut self, fleet: &Fleet, rng: &mut Rng, is_upgraded: bool) {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = runtime();
         let client = runtime.block_on(fleet.client());
         for what in ["grant", "password", "ACL", "quota", "certificate"]
             .into_iter()

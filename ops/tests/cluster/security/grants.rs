@@ -3,15 +3,15 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
-use ringwood_core::frame::Lane;
 use ringwood_core::frame::client::{Fetch, TrimRequest};
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::message::Message;
 use ringwood_core::frame::v2::DENIED;
 use ringwood_net::client::{AppendError, Batch, FetchError, Ticket, TransactionStep};
 use ringwood_net::config::Identity;
+use ringwood_testing::wire::hello;
 use ringwood_testing::{
-    Dev, Served, command, current, eventually, feed, next_line, stderr, succeed, tempdir,
+    Dev, Served, command, current, eventually, exits, next_line, runtime, succeed, tempdir,
 };
 use rustix::process::Signal;
 
@@ -35,11 +35,7 @@ fn dev_prints_exports_that_work_and_stays_secure() {
             succeed(command("sh", "-c").args([&script, current()]), ""),
             expected
         );
-        let plaintext = dev.run(&["status"]);
-        assert!(
-            plaintext.status.code() == Some(8) && stderr(&plaintext).contains("requires TLS"),
-            "{plaintext:?}"
-        );
+        dev.fails(8, "status", "requires TLS");
         assert_eq!(dev.end(Signal::TERM), Some(0));
     }
 }
@@ -88,11 +84,8 @@ fn topic_commands_need_the_grants_of_the_partitions() {
     fleet.run(&as_user("admin", "topic create app -p 2"));
     fleet.feed(&as_user("append", "topic produce app"), "a\n");
     assert_eq!(fleet.run(&as_user("read", "topic consume app -e")), "a\n");
-    let produced = feed(
-        &mut fleet.command(&as_user("read", "topic produce app")),
-        b"b\n",
-    );
-    assert_eq!(produced.status.code(), Some(8), "{produced:?}");
+    let mut produce = fleet.command(&as_user("read", "topic produce app"));
+    exits(&mut produce, "b\n", 8, "");
     for (right, args) in [
         ("admin", "topic create elsewhere"),
         ("append", "topic consume app"),
@@ -197,11 +190,9 @@ fn each_role_may_do_only_what_its_grants_allow() {
     for shard in 0..2 {
         let mut raw = Raw::connect(&fleet.addresses["n1"], &fleet.load_tls("reader"), &node);
         let hello = Hello {
-            lane: Lane::Client.code(),
             shard,
-            version_min: 1,
             version_max: 2,
-            ..Hello::default()
+            ..hello()
         };
         assert!(raw.call(&hello, |it| matches!(it, Message::Welcome(_))));
         for (group, may_read) in [(0, false), (1, false), (2, true)] {
@@ -234,22 +225,15 @@ fn each_role_may_do_only_what_its_grants_allow() {
     }
 
     // A revocation ends a reader that is already connected.
-    let mut tail = fleet
-        .command("--tls-cert certs/reader.crt tail app-0 --from 1")
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut records = BufReader::new(tail.stdout.take().unwrap());
+    let mut tail = fleet.command("--tls-cert certs/reader.crt tail app-0 --from 1");
+    let (mut tail, mut records) = Served::spawn(&mut tail);
     next_line(&mut records);
     fleet.run("user revoke reader read --logs app --leases app");
-    assert_eq!(tail.wait().unwrap().code(), Some(8));
+    assert_eq!(tail.await_exit(), Some(8));
 
     // It also stops a connected writer, even on a log that the writer has not used yet.
     fleet.tls = Some("appender".into());
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = runtime();
     runtime.block_on(async {
         let client = fleet.client().await;
         let append = async |log| {
@@ -278,10 +262,7 @@ fn each_role_may_do_only_what_its_grants_allow() {
     fleet.fails(5, "user delete admin --yes", "last administrator");
     fleet.run("--tls-cert certs/n1.crt user grant outsider admin --cluster");
     fleet.run("--tls-cert certs/outsider.crt user delete admin --yes");
-    assert_eq!(
-        feed(&mut fleet.command("status"), b"").status.code(),
-        Some(8)
-    );
+    assert_eq!(fleet.output("status").status.code(), Some(8));
 }
 
 #[test]

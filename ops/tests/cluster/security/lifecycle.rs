@@ -1,12 +1,12 @@
 //! The end of a certificate's use: its expiry, and the removal of its node.
 
 use kafka_protocol::messages::MetadataRequest;
-use ringwood_core::frame::Lane;
 use ringwood_core::frame::client::StatusRequest;
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::message::Message;
 use ringwood_net::config::Identity;
 use ringwood_testing::kafka::Raw as Stream;
+use ringwood_testing::wire::hello;
 use ringwood_testing::{Fleet, eventually, unused_address};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -131,10 +131,7 @@ fn a_removed_node_loses_its_rights_on_every_port() {
     let n1 = Identity::read(&fleet.dir("n1")).unwrap();
     let hello = Hello {
         cluster: n1.cluster.0.to_le_bytes(),
-        lane: Lane::Client.code(),
-        version_min: 1,
-        version_max: 1,
-        ..Hello::default()
+        ..hello()
     };
     let mut native = Raw::connect(&fleet.addresses["n1"], &fleet.load_tls("n2"), &n1);
     assert!(native.call(&hello, |it| matches!(it, Message::Welcome(_))));

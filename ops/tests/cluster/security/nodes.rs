@@ -8,6 +8,7 @@ use ringwood_core::frame::Lane;
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::message::Message;
 use ringwood_net::config::Identity;
+use ringwood_testing::wire::hello;
 use ringwood_testing::{
     Fleet, current, eventually, skip, skip_journal_fill, start, unused_address,
 };
@@ -24,9 +25,7 @@ fn peers_must_hold_their_own_certificate_and_joining_needs_one() {
         cluster: n2.cluster.0.to_le_bytes(),
         node: n2.node.0,
         lane: Lane::Control.code(),
-        version_min: 1,
-        version_max: 1,
-        ..Hello::default()
+        ..hello()
     };
     for (name, holder) in [("n3", "node n3"), ("admin", "user admin")] {
         let detail =

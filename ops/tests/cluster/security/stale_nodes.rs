@@ -1,13 +1,13 @@
 //! Revocations on nodes whose disk hangs, or that have missed them.
 
 use kafka_protocol::messages::FetchRequest;
-use ringwood_core::frame::Lane;
 use ringwood_core::frame::client::{Fetch, StatusRequest};
 use ringwood_core::frame::code::{FetchOutcome, ReadMode};
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::message::Message;
 use ringwood_net::config::Identity;
 use ringwood_testing::kafka::{Raw as Stream, fetch, records};
+use ringwood_testing::wire::hello;
 use ringwood_testing::{Fleet, command, eventually, succeed, unused_address};
 use rustix::process::Signal;
 use serde_json::json;
@@ -26,10 +26,8 @@ fn wait_for_record(fleet: &Fleet, node: &str, user: &str, group: u32) -> (Raw, F
     let mut raw = Raw::connect(&fleet.addresses[node], &fleet.load_tls(user), &identity);
     let hello = Hello {
         cluster: identity.cluster.0.to_le_bytes(),
-        lane: Lane::Client.code(),
-        version_min: 1,
         version_max: 2,
-        ..Hello::default()
+        ..hello()
     };
     assert!(raw.call(&hello, |it| matches!(it, Message::Welcome(_))));
     let request = Fetch {

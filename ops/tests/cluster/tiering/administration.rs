@@ -109,7 +109,7 @@ fn no_copy_of_a_cluster_deletes_while_the_owner_of_the_archive_is_in_doubt() {
     fleet.run("log trim a --before 1");
     eventually("the copy knows what it is", || {
         assert_eq!(objects(&archive, ".").len(), 1);
-        let status = feed(&mut fleet.command("status"), b"");
+        let status = fleet.output("status");
         String::from_utf8_lossy(&status.stdout).contains("may be a copy")
     });
     await_failure(
@@ -198,10 +198,7 @@ fn a_node_that_finds_a_copy_of_the_archive_or_none_hands_over_its_tiered_logs() 
     fleet.set_archive(location);
     fleet.run(&format!("log alter a {TIERED}"));
     archive_line(&fleet, "1");
-    let leader = fleet.json("log describe a")["leader"]
-        .as_str()
-        .unwrap()
-        .to_owned();
+    let leader = fleet.leader_of("a");
     let link = fleet.dir(&format!("view-{leader}/archive"));
     copy(&shared, &private);
     point(&link, &private);
@@ -237,7 +234,7 @@ fn a_log_with_one_replica_frees_nothing_while_the_other_nodes_are_silent() {
     others().for_each(|it| fleet.signal(it, Signal::STOP));
     fleet.feed("append a", "2\n");
     eventually("the alarm", || {
-        let status = feed(&mut fleet.command("status --timeout 2s"), b"");
+        let status = fleet.output("status --timeout 2s");
         String::from_utf8_lossy(&status.stdout).contains("no other node finds")
     });
     others().for_each(|it| fleet.signal(it, Signal::CONT));
