@@ -1,15 +1,16 @@
 //! Recovery of a journal that lost durable data. Everything else must be recovered, and each loss
 //! is reported either as an exact gap (`Hole`) or as a possible loss (`Doubt`).
 
-use ringwood_core::id::{GroupId, Index, Lsn, NodeId, Term};
-use ringwood_core::log::block::{Block, blocks};
+use ringwood_core::id::{GroupId, Index, Lsn};
+use ringwood_core::log::block::blocks;
 use ringwood_core::log::persist::PersistRecord;
 use ringwood_core::log::pieces::Hole;
 use ringwood_core::log::recovery::{DiskFault, Finding, Recovered, recover, recover_recorded};
 use ringwood_core::log::{Doubt, Entry, HardState, Journal, Place};
 
 use crate::log::disk::{Rng, recover_image};
-use crate::log::node::{GROUP, Node, RING};
+use crate::log::node::{GROUP, Node, RING, voted};
+use crate::log::reappearing_data::recover_without;
 
 const HOLES: Doubt = Doubt {
     log: false,
@@ -20,16 +21,9 @@ const HOLES: Doubt = Doubt {
 /// Writes `count` blocks in one run and makes it durable.
 fn put_run(node: &mut Node, count: usize) {
     for _ in 0..count {
-        let bytes = node.block(700);
-        let block = Block::check(&bytes).expect("a valid block");
-        let entry = node
-            .journal
-            .copy_block(&block)
-            .expect("the journal has room");
-        node.tail.push(entry);
+        node.add(700).expect("the journal has room");
     }
-    node.journal.seal();
-    node.settle();
+    node.flush();
 }
 
 /// Builds a journal with one run per element of `groups_of`, holding that many blocks. All runs are
@@ -46,14 +40,9 @@ pub(crate) fn node(groups_of: &[usize]) -> (Node, Vec<Entry>) {
 /// Writes a flush with a vote and no blocks. Its header records that the earlier flushes are
 /// durable.
 pub(crate) fn put_vote(node: &mut Node) -> HardState {
-    let hard = HardState {
-        term: Term(2),
-        vote: Some(NodeId(1)),
-    };
-    node.journal.open_lsn().expect("the journal has room");
-    node.journal.put_hard_state(GROUP, hard);
-    node.journal.seal();
-    node.settle();
+    let hard = voted(2, 1);
+    node.put_hard_state(GROUP, hard);
+    node.flush();
     hard
 }
 
@@ -132,16 +121,13 @@ fn a_lost_flush_between_others_leaves_a_gap_with_a_known_end() {
 fn a_lost_flush_affects_only_its_own_contents() {
     let other = GroupId(2);
     let mut node = Node::new();
-    node.journal.open_lsn().expect("the journal has room");
-    node.journal.put_hard_state(other, HardState::default());
+    node.put_hard_state(other, HardState::default());
     node.put(700).expect("the journal has room");
     put_run(&mut node, 2);
     let hard = put_vote(&mut node);
     // One more flush records that the previous one was durable.
-    node.journal.open_lsn().expect("the journal has room");
-    node.journal.put_hard_state(other, HardState::default());
-    node.journal.seal();
-    node.settle();
+    node.put_hard_state(other, HardState::default());
+    node.flush();
     let entries: Vec<Entry> = node.tail.entries().map(|(_, entry)| *entry).collect();
     let mut image = node.disk.visible.clone();
     image[0][entries[1].place.lsn.0 as usize..][..4096].fill(0);
@@ -202,12 +188,9 @@ fn a_lost_truncation_is_detected_from_later_blocks() {
     let (mut node, entries) = node(&[1, 1, 1]);
     // A new leader truncates blocks 2 and 3, and appends its own.
     node.tail.truncate_from(Index(2));
-    let truncating = node.put(80).expect("the journal has room");
-    node.settle();
-    let last = node.put(90).expect("the journal has room");
-    node.settle();
-    node.put(10).expect("the journal has room");
-    node.settle();
+    let truncating = node.put_durably(80);
+    let last = node.put_durably(90);
+    node.put_durably(10);
     let mut image = node.disk.visible.clone();
     image[0][truncating.place.lsn.0 as usize] ^= 1;
     let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
@@ -265,11 +248,9 @@ fn gaps_accept_only_blocks_that_match_the_checksum_chain() {
 fn overwriting_a_gap_leaves_the_log_end_unsure() {
     let (mut node, entries) = node(&[1, 3, 1]);
     node.disk.visible[0][at(&entries[1]) + 300] ^= 1;
-    let mut node = Node::unopened(node.disk);
-    node.settle();
+    let mut node = node.restart();
     assert_eq!(node.tail.last_index(), Index(1));
-    node.put(900).expect("the journal has room");
-    node.settle();
+    node.put_durably(900);
     let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
     assert_eq!(
@@ -288,19 +269,7 @@ fn overwriting_a_gap_leaves_the_log_end_unsure() {
 fn an_unreadable_sector_is_treated_as_local_damage() {
     let (node, entries) = node(&[1, 3, 1, 1]);
     let lsn = entries[1].place.lsn;
-    let image = &node.disk.visible;
-    let bad = |slot: u32, position: u64, size: usize, bad: u64| {
-        let is_bad = slot == 0 && (position..position + size as u64).contains(&bad);
-        match is_bad {
-            true => Err(DiskFault { errno: 5 }),
-            false => {
-                let bytes = &image[slot as usize][position as usize..][..size];
-                Ok(bytes::Bytes::copy_from_slice(bytes))
-            }
-        }
-    };
-    let mut read = |slot, position, size| bad(slot, position, size, lsn.0);
-    let recovered = recover(&node.disk.identity, &mut read).expect("the journal recovers");
+    let recovered = recover_without(&node.disk, &[lsn.0]).expect("the journal recovers");
     assert_eq!(holes(&recovered), [gap(&entries, 2, 4)]);
     let unreadable = Finding::Unreadable {
         slot: 0,
@@ -311,8 +280,7 @@ fn an_unreadable_sector_is_treated_as_local_damage() {
     // A torn write cannot explain an unreadable sector at the journal's end. Both log and vote
     // become unsure, and the head skips the sector instead of overwriting it.
     let end = node.journal.durable();
-    let mut read = |slot, position, size| bad(slot, position, size, end.0);
-    let recovered = recover(&node.disk.identity, &mut read).expect("the journal recovers");
+    let recovered = recover_without(&node.disk, &[end.0]).expect("the journal recovers");
     let doubt = Doubt {
         log: true,
         vote: true,
@@ -426,8 +394,7 @@ fn a_lost_flush_at_the_end_of_a_file_is_reported_at_every_start() {
     let mut node = Node::new();
     // Fill the file until a run of the maximum size no longer fits.
     while node.journal.durable().0 < RING.file_size - (70 << 10) {
-        node.put(20_000).expect("the journal has room");
-        node.settle();
+        node.put_durably(20_000);
     }
     let entries: Vec<Entry> = node.tail.entries().map(|(_, entry)| *entry).collect();
     let last = entries.len() as u64;
@@ -449,8 +416,7 @@ fn a_lost_flush_at_the_end_of_a_file_is_reported_at_every_start() {
 fn crash_leftovers_stay_discarded_when_the_opening_flush_is_lost() {
     let (mut node, entries) = node(&[1]);
     let torn = node.put(10).expect("the journal has room").place.lsn;
-    node.put(20).expect("the journal has room");
-    node.settle();
+    node.put_durably(20);
     node.disk.visible[0][torn.0 as usize..][..4096].fill(0);
     let (mut node, found) = begin(node, &PersistRecord::default());
     assert_eq!((found.journal.head(), found.opened < torn), (torn, true));
@@ -512,18 +478,14 @@ fn state_lost_at_the_start_of_a_file_is_recovered_from_the_previous_file() {
     // Fill a little more than two files, with regular checkpoints.
     while RING.file_of(node.journal.durable()) < 2 {
         for _ in 0..3 {
-            node.put(20_000).expect("the journal has room");
-            node.settle();
+            node.put_durably(20_000);
         }
         checkpoint = node.checkpoint().expect("the journal has room");
-        node.journal.seal();
-        node.settle();
+        node.flush();
         node.journal.release_below(checkpoint);
-        node.journal.seal();
-        node.settle();
+        node.flush();
     }
-    node.put(10).expect("the journal has room");
-    node.settle();
+    node.put_durably(10);
     let intact = node.disk.recover().expect("valid");
     let needed = RING.file_of(checkpoint);
     for file in needed..=2 {
@@ -552,25 +514,15 @@ fn every_loss_is_reported_as_a_gap_or_a_possible_loss() {
         let mut term = 1;
         for _ in 0..12 {
             for _ in 0..=rng.below(3) {
-                let bytes = node.block(rng.below(6000) as usize);
-                let block = Block::check(&bytes).expect("a valid block");
-                node.tail.push(
-                    node.journal
-                        .copy_block(&block)
-                        .expect("the journal has room"),
-                );
+                let size = rng.below(6000) as usize;
+                node.add(size).expect("the journal has room");
             }
             if rng.chance(3) {
                 term += 1;
-                node.journal.open_lsn().expect("the journal has room");
-                let hard = HardState {
-                    term: Term(term),
-                    vote: Some(NodeId(1)),
-                };
-                node.journal.put_hard_state(GROUP, hard);
+                let hard = voted(term, 1);
+                node.put_hard_state(GROUP, hard);
             }
-            node.journal.seal();
-            node.settle();
+            node.flush();
         }
         let intact = node.disk.recover().expect("valid");
         let entries: Vec<Entry> = node.tail.entries().map(|(_, entry)| *entry).collect();

@@ -7,7 +7,7 @@ use ringwood_core::log::block::Block;
 use ringwood_core::log::ring::Ring;
 
 use crate::log::disk::Disk;
-use crate::log::node::{GROUP, Node, RING};
+use crate::log::node::{GROUP, Node, RING, voted};
 
 #[test]
 fn no_write_starts_before_the_opening_flush_is_durable() {
@@ -148,16 +148,9 @@ fn hard_states_of_one_step_go_into_the_announced_run() {
         rolled += u32::from(node.journal.open_lsn() != Some(lsn));
     }
     assert!(rolled > 0, "no run filled up");
-    node.journal.seal();
-    node.settle();
+    node.flush();
     let hard = node.disk.recover().expect("valid").groups[&GROUP].hard;
-    assert_eq!(
-        hard,
-        HardState {
-            term: Term(1999),
-            vote: Some(NodeId(1))
-        }
-    );
+    assert_eq!(hard, voted(1999, 1));
 }
 
 /// Raft truncates conflicting blocks before it copies the leader's block. If that copy found no
@@ -182,8 +175,7 @@ fn copy_block_succeeds_whenever_takes_copies_is_true() {
                 let entry = node.journal.copy_block(&block);
                 node.tail.push(entry.expect("the journal reported room"));
             }
-            node.journal.seal();
-            node.settle();
+            node.flush();
             if is_full {
                 break;
             }

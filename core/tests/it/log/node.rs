@@ -1,12 +1,12 @@
 //! A fixture for the journal tests: one group's journal on a model disk, driven step by step.
 
-use ringwood_core::id::{GroupId, Lsn, Offset, Term};
+use ringwood_core::id::{GroupId, Lsn, NodeId, Offset, Term};
 use ringwood_core::log::block::{Block, BlockKind};
 use ringwood_core::log::builder::BlockStart;
 use ringwood_core::log::checkpoint::Checkpoint;
 use ringwood_core::log::producers::ProducerTable;
 use ringwood_core::log::ring::Ring;
-use ringwood_core::log::{Entry, Journal, Tail};
+use ringwood_core::log::{Entry, HardState, Journal, Tail};
 
 use crate::log::disk::Disk;
 use crate::support::block::build_block;
@@ -18,6 +18,13 @@ pub(crate) const RING: Ring = Ring {
     run_size: 64 << 10,
 };
 pub(crate) const GROUP: GroupId = GroupId(1);
+
+pub(crate) fn voted(term: u64, node: u64) -> HardState {
+    HardState {
+        term: Term(term),
+        vote: Some(NodeId(node)),
+    }
+}
 
 /// One group's journal on a disk.
 pub(crate) struct Node {
@@ -58,15 +65,44 @@ impl Node {
         build_block(start, self.tail.next_offset().0, &record(record_size, 0xAB))
     }
 
-    /// Writes one block and seals its run. Returns `None` if the journal has no room.
-    pub(crate) fn put(&mut self, record_size: usize) -> Option<Entry> {
+    /// Recovers the disk, and makes the opening flush durable.
+    pub(crate) fn restart(self) -> Self {
+        let mut node = Self::unopened(self.disk);
+        node.settle();
+        node
+    }
+
+    /// Adds one block to the open run. Returns `None` if the journal has no room.
+    pub(crate) fn add(&mut self, record_size: usize) -> Option<Entry> {
         let bytes = self.block(record_size);
-        let entry = self
-            .journal
-            .copy_block(&Block::check(&bytes).expect("a valid block"))?;
+        let block = Block::check(&bytes).expect("a valid block");
+        let entry = self.journal.copy_block(&block)?;
         self.tail.push(entry);
+        Some(entry)
+    }
+
+    /// Like `add`, and seals the run.
+    pub(crate) fn put(&mut self, record_size: usize) -> Option<Entry> {
+        let entry = self.add(record_size)?;
         assert!(self.journal.seal());
         Some(entry)
+    }
+
+    pub(crate) fn put_durably(&mut self, record_size: usize) -> Entry {
+        let entry = self.put(record_size).expect("the journal has room");
+        self.settle();
+        entry
+    }
+
+    pub(crate) fn put_hard_state(&mut self, group: GroupId, hard: HardState) {
+        self.journal.open_lsn().expect("the journal has room");
+        self.journal.put_hard_state(group, hard);
+    }
+
+    /// Seals the open run, and makes it durable.
+    pub(crate) fn flush(&mut self) {
+        self.journal.seal();
+        self.settle();
     }
 
     pub(crate) fn submit(&mut self) {

@@ -2,7 +2,8 @@
 //! damage exactly, and continue past it.
 
 use bytes::Bytes;
-use ringwood_core::id::{ClusterId, Index, NodeId, Offset, Term, UnixSeconds};
+use ringwood_core::id::{ClusterId, Index, NodeId, Offset, UnixSeconds};
+use ringwood_core::log::Base;
 use ringwood_core::log::block::Block;
 use ringwood_core::log::footer::FooterBuilder;
 use ringwood_core::log::offline::{
@@ -11,10 +12,9 @@ use ringwood_core::log::offline::{
 use ringwood_core::log::producers::ProducerTable;
 use ringwood_core::log::recovery::DiskFault;
 use ringwood_core::log::segment::{SegmentError, SegmentHeader, SegmentState};
-use ringwood_core::log::{Base, HardState};
 
 use crate::log::disk::Rng;
-use crate::log::node::{GROUP, Node, RING};
+use crate::log::node::{GROUP, Node, RING, voted};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(77);
 pub(crate) const NODE_TAG: u32 = 9;
@@ -63,16 +63,11 @@ fn journal() -> Vec<u8> {
     for size in [5000, 10, 20_000] {
         node.put(size).expect("the journal has room");
     }
-    let hard = HardState {
-        term: Term(4),
-        vote: Some(NodeId(2)),
-    };
-    node.journal.open_lsn().expect("the journal has room");
-    node.journal.put_hard_state(GROUP, hard);
+    let hard = voted(4, 2);
+    node.put_hard_state(GROUP, hard);
     node.put(300).expect("the journal has room");
     node.checkpoint().expect("the journal has room");
-    node.journal.seal();
-    node.settle();
+    node.flush();
     node.disk.visible[0].clone()
 }
 

@@ -2,19 +2,19 @@
 //! continued without their contents, so that state must stay lost.
 
 use bytes::Bytes;
-use ringwood_core::id::{Epoch, GroupId, Index, Lsn, NodeId, Offset, ProducerId, Sequence, Term};
+use ringwood_core::id::{Epoch, GroupId, Index, Lsn, Offset, ProducerId, Sequence, Term};
 use ringwood_core::limits::{PRODUCER_COUNT_MAX, PRODUCER_WINDOW, SECTOR_SIZE};
-use ringwood_core::log::block::{AppendHeader, Block};
+use ringwood_core::log::block::AppendHeader;
 use ringwood_core::log::producers::{ProducerTable, Producers};
 use ringwood_core::log::recovery::{DiskFault, GroupRecovered, Recovered, RecoveryError, recover};
 use ringwood_core::log::{Doubt, HardState, Journal};
 
 use crate::log::damage::at;
 use crate::log::disk::Disk;
-use crate::log::node::{GROUP, Node};
+use crate::log::node::{GROUP, Node, voted};
 
 /// Recovers with read errors at the byte positions `bad` of the first file.
-fn recover_without(disk: &Disk, bad: &[u64]) -> Result<Recovered, RecoveryError> {
+pub(crate) fn recover_without(disk: &Disk, bad: &[u64]) -> Result<Recovered, RecoveryError> {
     let mut read = |slot: u32, position: u64, size: usize| {
         let range = position..position + size as u64;
         if slot == 0 && bad.iter().any(|bad| range.contains(bad)) {
@@ -54,36 +54,27 @@ fn sectors(from: Lsn, to: Lsn) -> Vec<u64> {
 /// Clears the group's possible-loss flags, as a replica does once its peers have replied.
 fn be_sure(node: &mut Node, hard: HardState) {
     node.journal.set_doubt(GROUP, Doubt::default());
-    node.journal.open_lsn().expect("the journal has room");
-    node.journal.put_hard_state(GROUP, hard);
-    node.journal.seal();
-    node.settle();
+    node.put_hard_state(GROUP, hard);
+    node.flush();
 }
 
 fn put_hard(node: &mut Node, term: u64, vote: u64) -> HardState {
-    let hard = HardState {
-        term: Term(term),
-        vote: Some(NodeId(vote)),
-    };
-    node.journal.open_lsn().expect("the journal has room");
-    node.journal.put_hard_state(GROUP, hard);
-    node.journal.seal();
-    node.settle();
+    let hard = voted(term, vote);
+    node.put_hard_state(GROUP, hard);
+    node.flush();
     hard
 }
 
 fn put_blocks(node: &mut Node, count: usize) {
     for _ in 0..count {
-        node.put(700).expect("the journal has room");
-        node.settle();
+        node.put_durably(700);
     }
 }
 
 /// Writes a checkpoint in a flush of its own, and returns its LSN.
 fn put_checkpoint(node: &mut Node) -> Lsn {
     let lsn = node.checkpoint().expect("the journal has room");
-    node.journal.seal();
-    node.settle();
+    node.flush();
     lsn
 }
 
@@ -132,8 +123,7 @@ fn a_checkpoint_that_reappears_stays_lost() {
     assert_eq!(sure.doubt, Doubt::default());
     // Later generations agree, even one that cannot read a different sector.
     put_blocks(&mut node, 1);
-    let mut node = Node::unopened(node.disk);
-    node.settle();
+    let mut node = node.restart();
     put_blocks(&mut node, 1);
     let other = node.tail.entry(Index(13)).expect("above the checkpoint");
     let other = other.place.lsn;
@@ -147,7 +137,7 @@ fn a_checkpoint_that_reappears_stays_lost() {
 }
 
 /// A producer table of the maximum size: the most producers, each with a full window of appends.
-fn full_table() -> ProducerTable {
+pub(crate) fn full_table() -> ProducerTable {
     let mut producers = Producers::default();
     for number in 0..(PRODUCER_COUNT_MAX * PRODUCER_WINDOW) as u64 {
         let header = AppendHeader {
@@ -175,8 +165,7 @@ fn a_partly_opened_generation_causes_no_contradiction() {
         node.journal
             .put_checkpoint(&known)
             .expect("the journal has room");
-        node.journal.seal();
-        node.settle();
+        node.flush();
     }
     put_hard(&mut node, 1, 2);
     put_blocks(&mut node, 5);
@@ -208,10 +197,7 @@ fn a_vote_that_reappears_stays_lost() {
         assert_eq!(found.hard, before);
         assert!(found.doubt.vote);
         if settles {
-            let hard = HardState {
-                term: Term(10),
-                vote: Some(NodeId(3)),
-            };
+            let hard = voted(10, 3);
             be_sure(&mut node, hard);
             let sure = group_of(&node);
             assert_eq!((sure.hard, sure.doubt), (hard, Doubt::default()));
@@ -256,16 +242,9 @@ fn only_blocks_are_taken_from_a_salvaged_flush_that_reappears() {
         if count == 2 {
             node.checkpoint().expect("the journal has room");
         }
-        let bytes = node.block(size);
-        let block = Block::check(&bytes).expect("a valid block");
-        let entry = node
-            .journal
-            .copy_block(&block)
-            .expect("the journal has room");
-        node.tail.push(entry);
+        node.add(size).expect("the journal has room");
     }
-    node.journal.seal();
-    node.settle();
+    node.flush();
     put_blocks(&mut node, 2);
     let (mut node, found) = begin_without(node.disk, &[from.0 + 4096]);
     assert!(found.checkpoint.is_none() && found.doubt.holes);
@@ -285,8 +264,7 @@ fn a_last_flush_that_reappears_does_not_hide_the_next_generation() {
     let mut node = Node::new();
     let hard = put_hard(&mut node, 1, 2);
     put_blocks(&mut node, 2);
-    let last = node.put(9_000).expect("the journal has room").place.lsn;
-    node.settle();
+    let last = node.put_durably(9_000).place.lsn;
     let (mut node, found) = begin_without(node.disk, &[last.0]);
     assert!(found.doubt.log && found.doubt.vote);
     assert_eq!(found.tail.last_index(), Index(2));
@@ -307,10 +285,8 @@ fn an_old_flush_that_reappears_after_a_new_generation_is_ignored() {
     let mut node = Node::new();
     let hard = put_hard(&mut node, 1, 2);
     put_blocks(&mut node, 2);
-    let lost = node.put(20_000).expect("the journal has room");
-    node.settle();
-    let later = node.put(700).expect("the journal has room").place.lsn;
-    node.settle();
+    let lost = node.put_durably(20_000);
+    let later = node.put_durably(700).place.lsn;
     node.disk.visible[0][at(&lost) - 64..][..64].fill(0);
     let (mut node, found) = begin_without(node.disk, &[later.0]);
     assert!(found.doubt.log && found.doubt.vote);

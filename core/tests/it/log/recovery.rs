@@ -2,19 +2,18 @@
 
 use bytes::Bytes;
 use ringwood_core::frame::sum::crc32c;
-use ringwood_core::id::{Index, Lsn, NodeId, Term};
+use ringwood_core::id::{Index, Lsn};
 use ringwood_core::log::block::Block;
 use ringwood_core::log::recovery::{DiskFault, Finding, RecoveryError, recover};
 use ringwood_core::log::{Doubt, HardState, Journal};
 
 use crate::log::disk::{Rng, recover_image};
-use crate::log::node::{GROUP, Node, RING};
+use crate::log::node::{GROUP, Node, RING, voted};
 
 #[test]
 fn a_generation_number_seen_on_disk_is_not_reused() {
     let mut node = Node::new();
-    node.put(10).expect("the journal has room");
-    node.settle();
+    node.put_durably(10);
     let node = Node::unopened(node.disk);
     let life = node.journal.life();
     let mut journal = node.journal;
@@ -33,16 +32,11 @@ fn a_generation_number_seen_on_disk_is_not_reused() {
 #[test]
 fn a_vote_survives_the_loss_of_either_copy() {
     let mut node = Node::new();
-    let hard = HardState {
-        term: Term(5),
-        vote: Some(NodeId(2)),
-    };
+    let hard = voted(5, 2);
     let lsn = node.journal.open_lsn().expect("the journal has room");
     node.journal.put_hard_state(GROUP, hard);
-    node.journal.seal();
-    node.settle();
-    node.put(100).expect("the journal has room");
-    node.settle();
+    node.flush();
+    node.put_durably(100);
     let (slot, position) = RING.locate(lsn);
     for (sector, finding) in [
         (0, Finding::Mended { lsn }),
@@ -79,20 +73,12 @@ fn a_vote_survives_the_loss_of_either_copy() {
 #[test]
 fn a_hard_state_in_a_run_with_blocks_is_repaired_from_its_copy() {
     let mut node = Node::new();
-    let hard = HardState {
-        term: Term(5),
-        vote: Some(NodeId(2)),
-    };
-    let bytes = node.block(9000);
-    let entry = node
-        .journal
-        .copy_block(&Block::check(&bytes).expect("a valid block"))
-        .expect("the journal has room");
+    let hard = voted(5, 2);
+    let entry = node.add(9000).expect("the journal has room");
     let at = node.journal.open_lsn().expect("the journal has room");
     assert_eq!(at, entry.place.lsn);
     node.journal.put_hard_state(GROUP, hard);
-    node.journal.seal();
-    node.settle();
+    node.flush();
     let (slot, position) = RING.locate(entry.place.lsn);
     let vote = position as usize + entry.place.offset as usize + entry.size as usize;
     let mut image = node.disk.visible.clone();
@@ -117,27 +103,16 @@ fn a_hard_state_in_a_run_with_blocks_is_repaired_from_its_copy() {
 #[test]
 fn every_subset_of_unstored_sectors_recovers_to_a_prefix_of_runs() {
     let mut node = Node::new();
-    node.put(100).expect("the journal has room");
-    node.settle();
+    node.put_durably(100);
     let start = node.journal.durable();
     let mut ends = vec![start];
     let mut hards = vec![HardState::default()];
     for (size, vote) in [(5000, false), (10, true), (20, false), (4200, true)] {
-        let bytes = node.block(size);
-        let block = Block::check(&bytes).expect("a valid block");
-        let entry = node
-            .journal
-            .copy_block(&block)
-            .expect("the journal has room");
-        node.tail.push(entry);
+        let entry = node.add(size).expect("the journal has room");
         let mut hard = *hards.last().expect("the first");
         if vote {
-            hard = HardState {
-                term: Term(hard.term.0 + 1),
-                vote: Some(NodeId(9)),
-            };
-            node.journal.open_lsn().expect("the journal has room");
-            node.journal.put_hard_state(GROUP, hard);
+            hard = voted(hard.term.0 + 1, 9);
+            node.put_hard_state(GROUP, hard);
         }
         node.journal.seal();
         hards.push(hard);
@@ -185,12 +160,9 @@ fn a_flush_of_an_older_generation_never_continues_a_newer_one() {
     // Generation 1 wrote flushes P, Q and R, and Q was lost. Generation 2 opens in Q's place with a
     // flush of the same size, so the intact R directly follows it.
     let mut node = Node::new();
-    node.put(10).expect("the journal has room");
-    node.settle();
-    let lost = node.put(10).expect("the journal has room").place.lsn;
-    node.settle();
-    let leftover = node.put(10).expect("the journal has room").place.lsn;
-    node.settle();
+    node.put_durably(10);
+    let lost = node.put_durably(10).place.lsn;
+    let leftover = node.put_durably(10).place.lsn;
     let mut image = node.disk.visible.clone();
     image[0][lost.0 as usize..leftover.0 as usize].fill(0);
     // R's header records Q as durable. Remove that claim and recompute the checksum.
@@ -249,8 +221,7 @@ fn a_flush_of_an_older_generation_never_continues_a_newer_one() {
 #[test]
 fn another_nodes_journal_and_bad_reads_are_refused() {
     let mut node = Node::new();
-    node.put(10).expect("the journal has room");
-    node.settle();
+    node.put_durably(10);
     let mut identity = node.disk.identity;
     let foreign = RecoveryError::Foreign {
         slot: 0,
@@ -338,8 +309,7 @@ fn a_crash_during_relocation_recovers_each_block_once() {
     node.disk.submit(store);
     node.settle();
     node.tail.truncate_from(Index(2));
-    let truncating = node.put(20).expect("the journal has room");
-    node.settle();
+    let truncating = node.put_durably(20);
     let recovered = node.disk.recover().expect("valid");
     let found = recovered.groups[&GROUP].tail.entries();
     assert!(found.map(|(_, entry)| entry).eq([&new[0], &truncating]));

@@ -10,18 +10,17 @@ use ringwood_core::log::{Doubt, Entry};
 
 use crate::log::damage::{at, begin, gap, holes, node, put_vote};
 use crate::log::node::{GROUP, Node, RING};
+use crate::log::reappearing_data::recover_without;
 
 /// A leader overwrites a gap, and its block is then lost too, leaving a new gap at the same index.
 #[test]
 fn a_second_gap_does_not_hide_that_the_first_was_overwritten() {
     let (mut node, entries) = node(&[1, 3, 1]);
     node.disk.visible[0][at(&entries[1]) + 300] ^= 1;
-    let mut node = Node::unopened(node.disk);
-    node.settle();
+    let mut node = node.restart();
     let again = [900, 901].map(|size| node.put(size).expect("the journal has room"));
     node.settle();
-    node.put(902).expect("the journal has room");
-    node.settle();
+    node.put_durably(902);
     node.disk.visible[0][at(&again[0]) + 300] ^= 1;
     let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
@@ -40,13 +39,11 @@ fn a_second_gap_does_not_hide_that_the_first_was_overwritten() {
 fn an_unreadable_last_flush_is_detected_in_the_next_file() {
     let (mut node, entries) = node(&[1, 3, 1]);
     node.disk.visible[0][at(&entries[1]) + 300] ^= 1;
-    let mut node = Node::unopened(node.disk);
-    node.settle();
+    let mut node = node.restart();
     // Fill the file until no further run can start in it.
     let full = RING.file_size - RING.run_size as u64 - (16 << 10);
     while node.journal.durable().0 <= full {
-        node.put(5_000).expect("the journal has room");
-        node.settle();
+        node.put_durably(5_000);
     }
     assert!(node.journal.durable().0 < RING.file_size);
     let hard = put_vote(&mut node);
@@ -75,15 +72,13 @@ fn filled() -> (Node, Vec<Entry>) {
     let lost = at(&entries[1]);
     let bytes = node.disk.visible[0][lost..][..entries[1].size as usize].to_vec();
     node.disk.visible[0][lost + 300] ^= 1;
-    let mut node = Node::unopened(node.disk);
-    node.settle();
+    let mut node = node.restart();
     assert!(node.journal.doubt(GROUP).holes);
     let block = Block::check(&bytes).expect("a valid block");
     node.journal
         .carry_block(&block)
         .expect("the journal has room");
-    node.journal.seal();
-    node.settle();
+    node.flush();
     (node, entries)
 }
 
@@ -102,15 +97,13 @@ fn a_filled_gap_leaves_the_log_end_unsure_until_the_repair_is_recorded() {
             (Index(5), vec![])
         );
         assert_eq!(group.tail.last_sum(), entries[4].sum);
-        node = Node::unopened(node.disk);
-        node.settle();
+        node = node.restart();
     }
     // If the refilled block is overwritten, the leader may not have resent the log up to its old
     // end.
     let (mut node, _) = filled();
     node.tail.truncate_from(Index(2));
-    node.put(900).expect("the journal has room");
-    node.settle();
+    node.put_durably(900);
     let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
     assert!(group.doubt.log && group.tail.last_index() == Index(2));
@@ -123,11 +116,9 @@ fn a_filled_gap_leaves_the_log_end_unsure_until_the_repair_is_recorded() {
     };
     let lost = copied(&node);
     node.disk.visible[0][lost + 300] ^= 1;
-    let mut node = Node::unopened(node.disk);
-    node.settle();
+    let mut node = node.restart();
     assert!(node.journal.doubt(GROUP).holes);
-    node.put(900).expect("the journal has room");
-    node.settle();
+    node.put_durably(900);
     // The corrupt copy becomes valid again.
     node.disk.visible[0][lost + 300] ^= 1;
     let recovered = node.disk.recover().expect("the journal recovers");
@@ -143,13 +134,11 @@ fn a_vote_stays_unsure_when_the_lost_data_reappears() {
     let at = node.journal.durable().0 as usize;
     put_vote(&mut node);
     let end = node.journal.durable().0 as usize;
-    node.put(10).expect("the journal has room");
-    node.settle();
+    node.put_durably(10);
     let whole = node.disk.visible[0][at..end].to_vec();
     // Corrupt everything but the header, including both copies of the vote.
     node.disk.visible[0][at + 64..end].fill(0xEE);
-    let mut node = Node::unopened(node.disk);
-    node.settle();
+    let mut node = node.restart();
     let doubt = node.journal.doubt(GROUP);
     assert!(doubt.vote && node.journal.hard_state(GROUP).term == Term(1));
     node.disk.visible[0][at..end].copy_from_slice(&whole);
@@ -223,8 +212,7 @@ fn the_log_end_stays_unsure_when_the_opening_flush_is_lost() {
     node.settle();
     assert!(node.journal.doubt(GROUP).log);
     for _ in 0..2 {
-        node.put(900).expect("the journal has room");
-        node.settle();
+        node.put_durably(900);
     }
     let is_unsure = |node: &Node| {
         let recovered = node.disk.recover().expect("the journal recovers");
@@ -247,17 +235,9 @@ fn the_log_end_stays_unsure_when_the_opening_flush_is_lost() {
 fn an_unreadable_last_flush_is_detected_despite_earlier_loss() {
     let (mut node, entries) = node(&[1, 2, 1]);
     node.disk.visible[0][at(&entries[1]) + 300] ^= 1;
-    let last = node.put(9_000).expect("the journal has room");
-    node.settle();
+    let last = node.put_durably(9_000);
     let lost = last.place.lsn.0 + 4096;
-    let mut read = |slot: u32, position: u64, size: usize| {
-        if slot == 0 && (position..position + size as u64).contains(&lost) {
-            return Err(DiskFault { errno: 5 });
-        }
-        let bytes = &node.disk.visible[slot as usize][position as usize..][..size];
-        Ok(Bytes::copy_from_slice(bytes))
-    };
-    let recovered = recover(&node.disk.identity, &mut read).expect("the journal recovers");
+    let recovered = recover_without(&node.disk, &[lost]).expect("the journal recovers");
     assert_eq!(holes(&recovered), [gap(&entries, 2, 2)]);
     assert!(recovered.groups[&GROUP].doubt.log);
 }
@@ -267,20 +247,16 @@ fn an_unreadable_last_flush_is_detected_despite_earlier_loss() {
 fn covered(end: u64) -> (Node, Lsn) {
     let mut node = Node::new();
     while RING.file_of(node.journal.durable()) < 1 {
-        node.put(20_000).expect("the journal has room");
-        node.settle();
+        node.put_durably(20_000);
     }
     let checkpoint = node.checkpoint().expect("the journal has room");
-    node.journal.seal();
-    node.settle();
+    node.flush();
     node.journal.release_below(checkpoint);
     while node.journal.durable() < Lsn(end) {
-        node.put(20_000).expect("the journal has room");
-        node.settle();
+        node.put_durably(20_000);
     }
     // One more block, whose flush records that the previous writes are durable.
-    node.put(10).expect("the journal has room");
-    node.settle();
+    node.put_durably(10);
     (node, checkpoint)
 }
 
@@ -304,8 +280,7 @@ fn blocks_covered_by_a_lost_checkpoint_are_retained() {
         assert_eq!(group.tail.last_index(), node.tail.last_index());
         let first = group.tail.entry(Index(1));
         assert_eq!(first.map(|first| first.place), Some(entries[0].place));
-        node = Node::unopened(node.disk);
-        node.settle();
+        node = node.restart();
     }
 }
 

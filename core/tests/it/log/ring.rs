@@ -1,13 +1,12 @@
 //! A full journal ring: which writes it still accepts, and how space is reclaimed.
 
-use ringwood_core::id::{Epoch, GroupId, Index, Lsn, NodeId, Offset, ProducerId, Sequence, Term};
-use ringwood_core::log::block::AppendHeader;
+use ringwood_core::id::{GroupId, Index, Lsn, NodeId, Offset, Term};
+use ringwood_core::log::Journal;
 use ringwood_core::log::checkpoint::Checkpoint;
-use ringwood_core::log::producers::Producers;
-use ringwood_core::log::{HardState, Journal};
 
 use crate::log::disk::Disk;
-use crate::log::node::{GROUP, Node, RING};
+use crate::log::node::{GROUP, Node, RING, voted};
+use crate::log::reappearing_data::full_table;
 
 #[test]
 fn a_full_ring_refuses_blocks_accepts_state_and_frees_space() {
@@ -16,21 +15,12 @@ fn a_full_ring_refuses_blocks_accepts_state_and_frees_space() {
     assert_eq!(node.journal.pressure().size_free, 0);
     // Blocks stay refused, even after a restart.
     assert!(node.put(10).is_none());
-    node = Node::unopened(node.disk);
-    node.settle();
+    node = node.restart();
     assert!(node.put(50_000).is_none());
     // Votes are still accepted, and so are the checkpoints that free the ring.
-    node.journal.open_lsn().expect("the reserve is for state");
-    node.journal.put_hard_state(
-        GROUP,
-        HardState {
-            term: Term(2),
-            vote: Some(NodeId(3)),
-        },
-    );
+    node.put_hard_state(GROUP, voted(2, 3));
     node.checkpoint().expect("the reserve is for state");
-    node.journal.seal();
-    node.settle();
+    node.flush();
     assert_eq!(
         node.journal.checkpoint_durable(GROUP),
         node.tail.last_index()
@@ -54,8 +44,7 @@ fn a_file_is_reused_only_after_its_release_is_durable() {
     let mut node = Node::new();
     node.fill();
     node.checkpoint().expect("the reserve is for state");
-    node.journal.seal();
-    node.settle();
+    node.flush();
     node.journal.release_below(node.journal.durable());
     let free = node.journal.pressure().files_free;
     assert!(node.journal.seal());
@@ -78,8 +67,7 @@ fn the_ring_wraps_around_repeatedly() {
     for round in 0..200 {
         node.put(20_000 + round * 37).expect("the ring is free");
         node.checkpoint().expect("the ring is free");
-        node.journal.seal();
-        node.settle();
+        node.flush();
         node.journal.release_below(node.journal.durable());
         if round % 9 == 0 {
             let last = node.tail.last_index();
@@ -93,19 +81,7 @@ fn the_ring_wraps_around_repeatedly() {
 
 /// Builds groups whose state needs several runs, because their producer tables are full.
 fn with_much_state() -> (Node, Vec<Checkpoint>) {
-    let mut producers = Producers::default();
-    for offset in 0..256 * 8 {
-        let header = AppendHeader {
-            payload_sum: 0,
-            payload_size: 0,
-            producer: ProducerId(offset / 8),
-            sequence: Sequence(offset % 8),
-            epoch: Epoch(0),
-            record_count: 1,
-        };
-        producers.note(Index(1), Term(1), &header, Offset(offset));
-    }
-    let table = producers.snapshot_at(Index(1));
+    let table = full_table();
     let checkpoint = |group| Checkpoint {
         group: GroupId(group),
         index: Index(1),
@@ -127,8 +103,7 @@ fn with_much_state() -> (Node, Vec<Checkpoint>) {
             .put_checkpoint(checkpoint)
             .expect("the journal has room");
     }
-    node.journal.seal();
-    node.settle();
+    node.flush();
     (node, checkpoints)
 }
 

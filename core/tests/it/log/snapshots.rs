@@ -42,12 +42,11 @@ fn restore(node: &mut Node) {
 /// Builds a log of six blocks, all of them only in the journal.
 fn node() -> Node {
     let mut node = Node::new();
-    node.journal.open_lsn().expect("the journal has room");
     let hard = HardState {
         term: Term(1),
         vote: None,
     };
-    node.journal.put_hard_state(GROUP, hard);
+    node.put_hard_state(GROUP, hard);
     for _ in 0..6 {
         node.put(1000).expect("the journal has room");
     }
@@ -103,8 +102,7 @@ fn rewriting_the_restore_checkpoint_discards_no_blocks() {
             node.settle();
         }
         // Only the blocks are still needed from the earlier files.
-        node = Node::unopened(node.disk);
-        node.settle();
+        node = node.restart();
         assert_eq!(node.tail.last_index(), Index(40 + count), "round {round}");
         assert_eq!(node.tail.base(), base());
     }
