@@ -8,7 +8,7 @@ use ringwood_core::id::GroupId;
 use ringwood_core::shard::SegmentWriteId;
 use ringwood_net::disk::{Access, Directory, SegmentWrite};
 use ringwood_net::ring::{AlignedBuffer, IoBackend, Ring, RingError, RingOptions};
-use ringwood_testing::skip;
+use ringwood_testing::{Fleet, skip};
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
     SeccompRule,
@@ -52,16 +52,8 @@ fn run_in_a_sandbox(args: &str, errno: u32) -> Output {
 
 #[test]
 fn a_node_that_must_use_io_uring_names_the_sandbox() {
-    let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let dir = home.path().join("node");
-    let made = Command::new(env!("CARGO_BIN_EXE_ringwood"))
-        .arg("init")
-        .arg(&dir)
-        .args(["--cluster", "c", "--node", "n1"])
-        .args(["--voters", "n1=127.0.0.1:7499", "--logs", "log-0"])
-        .output()
-        .unwrap();
-    assert!(made.status.success(), "{made:?}");
+    let fleet = Fleet::init(1, "--logs log-0");
+    let dir = fleet.dir("n1");
     for (errno, cause) in [
         (EPERM, "io_uring is forbidden here"),
         (ENOSYS, "this kernel has no io_uring"),

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use serde_json::Value;
 
-use crate::wait::{HANG_TIMEOUT, eventually};
+use crate::wait::{HANG_TIMEOUT, wait_for};
 
 /// Sends `METHOD PATH` with these header lines, and returns the status and the body.
 pub fn exchange(
@@ -53,11 +53,9 @@ pub fn get_json(address: &str, path: &str) -> Value {
 
 /// A node's metrics, by name and labels. The names lack the `ringwood_` prefix.
 pub fn scrape(address: &str) -> BTreeMap<String, f64> {
-    let mut text = String::new();
-    eventually("the node has metrics", || {
+    let text = wait_for("the node has metrics", || {
         let (status, body) = get(address, "/metrics");
-        text = body;
-        status == 200
+        (status == 200).then_some(body)
     });
     let series = text
         .lines()

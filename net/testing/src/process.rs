@@ -138,6 +138,19 @@ impl Served {
         (Self(process), stdout)
     }
 
+    /// A field of the process's `status` file in /proc, such as `SigIgn:`.
+    pub fn status_field(&self, name: &str) -> String {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.0.id())).unwrap();
+        let value = status.lines().find_map(|line| line.strip_prefix(name));
+        value.expect(name).trim().to_owned()
+    }
+
+    /// Like `status_field`, for a size such as `VmRSS:`.
+    pub fn memory_kib(&self, name: &str) -> u64 {
+        let size = self.status_field(name);
+        size.trim_end_matches(" kB").parse().unwrap()
+    }
+
     /// Waits for the process to exit, and returns its exit code.
     #[track_caller]
     pub fn await_exit(&mut self) -> Option<i32> {

@@ -260,6 +260,15 @@ impl Wire {
         });
     }
 
+    /// Receives the reply to an append.
+    #[track_caller]
+    pub fn appended(&mut self) -> AppendReply {
+        match self.receive() {
+            Answer::Append(reply) => reply,
+            other => panic!("expected an append reply: {other:?}"),
+        }
+    }
+
     /// Receives the reply to a fetch.
     #[track_caller]
     pub fn fetched(&mut self) -> (FetchReply, Found) {

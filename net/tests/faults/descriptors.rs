@@ -35,9 +35,7 @@ fn connect(address: &str) -> Wire {
 fn append(wire: &mut Wire, group: u32, sequence: u64) {
     wait_for("append", || {
         wire.append(group, 5, sequence, &[&RECORD]);
-        let Answer::Append(reply) = wire.receive() else {
-            panic!("expected an append reply");
-        };
+        let reply = wire.appended();
         (reply.outcome == Outcome::Committed.code()).then_some(())
     });
 }

@@ -113,10 +113,7 @@ fn a_process_pause_does_not_time_out_clients() {
         writer.send_bytes(piece);
         std::thread::sleep(PIECE_PAUSE);
     }
-    let answer = writer.receive();
-    let Answer::Append(reply) = answer else {
-        panic!("expected an append reply: {answer:?}")
-    };
+    let reply = writer.appended();
     assert_eq!((reply.outcome, reply.offset), (1, 0));
     assert_welcome(waiting);
 }

@@ -17,9 +17,9 @@ use ringwood_core::limits::{READER_PATIENCE, STRANGER_COUNT_MAX};
 use ringwood_core::log::pins::Pins;
 use ringwood_core::shard::directory_tag;
 use ringwood_net::config::Identity;
-use ringwood_net::{Cluster, ClusterOptions, Layout, Node, VoterAddress, init};
+use ringwood_net::{Cluster, ClusterOptions, Node, init};
 use ringwood_testing::wire::{Answer, Wire, hello};
-use ringwood_testing::{embed, eventually, skip_journal_fill, tempdir, wait_for};
+use ringwood_testing::{embed, eventually, layout, skip_journal_fill, tempdir, wait_for};
 
 /// What follows a peer's hello. The zeros skip the checks of the directory and the founding logs.
 fn expect(node: u64) -> v2::Message {
@@ -106,9 +106,7 @@ fn invalid_connections_are_refused_while_clients_are_served() {
     // The well-behaved client is still served on its original connection.
     leader_of(std::slice::from_mut(&mut valid));
     valid.append(1, 3, 0, &[b"kept"]);
-    let Answer::Append(reply) = valid.receive() else {
-        panic!("expected an append reply")
-    };
+    let reply = valid.appended();
     assert_eq!((reply.outcome, reply.offset), (1, 0));
 }
 
@@ -120,9 +118,7 @@ fn invalid_appends_are_not_committed() {
     leader_of(std::slice::from_mut(&mut wire));
     let mut refused = |append: Append, payload: &[u8]| {
         wire.send_with_payload(&append, payload);
-        let Answer::Append(reply) = wire.receive() else {
-            panic!("expected an append reply")
-        };
+        let reply = wire.appended();
         assert_eq!(reply.request, append.request);
         assert_eq!(reply.outcome, 2, "{reply:?}");
         NotCommittedReason::from_code(reply.reason).unwrap()
@@ -141,26 +137,13 @@ fn invalid_appends_are_not_committed() {
         refused(Append { group: 99, ..one }, record),
         NotCommittedReason::UnknownLog
     );
-    assert_eq!(
-        refused(
-            Append {
-                record_count: 2,
-                ..one
-            },
-            record
-        ),
-        NotCommittedReason::Malformed
-    );
-    assert_eq!(
-        refused(
-            Append {
-                record_count: 0,
-                ..one
-            },
-            record
-        ),
-        NotCommittedReason::Malformed
-    );
+    for record_count in [2, 0] {
+        let append = Append {
+            record_count,
+            ..one
+        };
+        assert_eq!(refused(append, record), NotCommittedReason::Malformed);
+    }
     assert_eq!(
         refused(one, b"\xff\xff\xff\xffabc"),
         NotCommittedReason::Malformed
@@ -170,9 +153,7 @@ fn invalid_appends_are_not_committed() {
         NotCommittedReason::SequenceGap
     );
     wire.send_with_payload(&one, record);
-    let Answer::Append(reply) = wire.receive() else {
-        panic!("expected an append reply")
-    };
+    let reply = wire.appended();
     assert_eq!(
         (reply.outcome, reply.offset),
         (1, 0),
@@ -180,9 +161,7 @@ fn invalid_appends_are_not_committed() {
     );
     let mut refused = |append: Append| {
         wire.send_with_payload(&append, record);
-        let Answer::Append(reply) = wire.receive() else {
-            panic!("expected an append reply")
-        };
+        let reply = wire.appended();
         (
             NotCommittedReason::from_code(reply.reason).unwrap(),
             reply.offset,
@@ -248,13 +227,9 @@ fn a_flood_of_idle_connections_does_not_lock_out_clients_or_voters() {
     let mut wire = Wire::greet(&endpoint);
     assert_eq!(wire.status().groups.len(), 16);
     // Stop the real node 2 first, or it would reconnect and replace the test's connection.
-    let identity = stop_second(&mut cluster, &dir.path().join("node-2"));
-    let mut voter = as_peer(
-        &endpoint,
-        &dir.path().join("node-2"),
-        &identity,
-        Lane::Control,
-    );
+    let second = dir.path().join("node-2");
+    let identity = stop_second(&mut cluster, &second);
+    let mut voter = as_peer(&endpoint, &second, &identity, Lane::Control);
     voter.send(&Heartbeat::default());
     // The reply goes to node 2's own address. Silence here shows that the connection was not
     // refused.
@@ -303,7 +278,8 @@ fn as_peer(endpoint: &str, dir: &Path, identity: &Identity, lane: Lane) -> Wire 
 fn a_frame_on_the_wrong_lane_is_refused_at_its_header() {
     let dir = tempdir();
     let mut cluster = embed(dir.path(), ClusterOptions::default());
-    let identity = stop_second(&mut cluster, &dir.path().join("node-2"));
+    let second = dir.path().join("node-2");
+    let identity = stop_second(&mut cluster, &second);
     let endpoint = cluster.endpoints().remove(0);
 
     let mut client = Wire::greet(&endpoint);
@@ -314,16 +290,11 @@ fn a_frame_on_the_wrong_lane_is_refused_at_its_header() {
     twice.send(&hello());
     assert_eq!(refusal(&mut twice), RefusedReason::HelloMisplaced);
 
-    let mut control = as_peer(
-        &endpoint,
-        &dir.path().join("node-2"),
-        &identity,
-        Lane::Control,
-    );
+    let mut control = as_peer(&endpoint, &second, &identity, Lane::Control);
     control.send_part(&AppendEntries::default(), 32);
     assert_eq!(refusal(&mut control), RefusedReason::UnexpectedKind);
 
-    let mut data = as_peer(&endpoint, &dir.path().join("node-2"), &identity, Lane::Data);
+    let mut data = as_peer(&endpoint, &second, &identity, Lane::Data);
     data.send_part(&Append::default(), 32);
     assert_eq!(refusal(&mut data), RefusedReason::UnexpectedKind);
 }
@@ -352,9 +323,7 @@ fn frames_after_a_refused_frame_are_not_processed() {
     early.release();
     assert_eq!(refusal(&mut early), RefusedReason::HelloMisplaced);
     valid.append(1, 3, 0, &[b"first"]);
-    let Answer::Append(reply) = valid.receive() else {
-        panic!("expected an append reply")
-    };
+    let reply = valid.appended();
     assert_eq!(
         (reply.outcome, reply.offset),
         (1, 0),
@@ -366,19 +335,8 @@ fn frames_after_a_refused_frame_are_not_processed() {
 fn a_node_refused_by_a_peer_raises_an_alarm() {
     let home = tempdir();
     let (_other, endpoint) = one_node(&home);
-    let voters = ["127.0.0.1:1", &endpoint].map(str::to_owned);
-    let voters = (1..).zip(voters).map(|(number, address)| VoterAddress {
-        name: format!("node-{number}"),
-        address,
-    });
-    let layout = Layout {
-        cluster: "astray".into(),
-        node: "node-1".into(),
-        voters: voters.collect(),
-        logs: vec!["log-0".into()],
-    };
     let dir = home.path().join("astray");
-    init(&dir, &layout).unwrap();
+    init(&dir, &layout(1, &["127.0.0.1:1", &endpoint], &["log-0"])).unwrap();
     skip_journal_fill(&dir);
     let node = Node::builder(&dir)
         .listen(([127, 0, 0, 1], 0).into())

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use ringwood_core::frame::code::ReadMode;
 use ringwood_net::client::{Client, Outcome};
-use ringwood_net::{Layout, Node, VoterAddress, init};
+use ringwood_net::{Node, init};
 use ringwood_testing::wire::Wire;
-use ringwood_testing::{HANG_TIMEOUT, free_addresses, skip_journal_fill, tempdir};
+use ringwood_testing::{HANG_TIMEOUT, free_addresses, layout, skip_journal_fill, tempdir};
 
 const RECORD_SIZE: usize = 1_000_000;
 /// Enough records to exceed the leader's replication window.
@@ -111,21 +111,9 @@ async fn catch_up_over(link: &Arc<Link>) {
     let addresses = free_addresses(3);
     let link_to_third = proxy(link.clone(), addresses[2]);
     let home = |number: usize| dir.path().join(format!("node-{number}"));
-    for number in 1..=3 {
-        let voter = |(other, address): (usize, &SocketAddr)| VoterAddress {
-            name: format!("node-{other}"),
-            address: match (number, other) {
-                (1 | 2, 3) => link_to_third.to_string(),
-                _ => address.to_string(),
-            },
-        };
-        let layout = Layout {
-            cluster: "broken".into(),
-            node: format!("node-{number}"),
-            voters: (1..).zip(&addresses).map(voter).collect(),
-            logs: vec!["log-0".into()],
-        };
-        init(&home(number), &layout).unwrap();
+    for (number, third) in [(1, link_to_third), (2, link_to_third), (3, addresses[2])] {
+        let voters = [addresses[0], addresses[1], third];
+        init(&home(number), &layout(number, &voters, &["log-0"])).unwrap();
         skip_journal_fill(&home(number));
     }
     let start = |number| Node::builder(home(number)).start().unwrap();

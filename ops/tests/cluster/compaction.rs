@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use ringwood_net::client::{FetchError, Message, ReadMode};
 use ringwood_testing::http::scrape;
-use ringwood_testing::{Fleet, HANG_TIMEOUT, eventually, runtime, start, unused_address};
+use ringwood_testing::{Fleet, eventually, runtime, start, unused_address};
 use serde_json::{Value, json};
 
 use crate::full_disk::Mounted;
+use crate::security::await_log;
 
 const EAGER: &str = "--compact --max-compaction-lag 1ms";
 
@@ -212,16 +213,12 @@ fn first_offset(fleet: &Fleet) -> Value {
 
 /// Waits until the cleaner has moved all but the last record to the kept log.
 fn await_run(fleet: &Fleet) {
-    runtime().block_on(async {
-        let (client, began) = (fleet.client().await, Instant::now());
-        let (log, end) = (
-            client.log_id("c").unwrap(),
-            client.end_offset("c").await.unwrap(),
-        );
-        while client.stored_bounds(log).await.unwrap().start < end - 1 {
-            assert!(began.elapsed() < HANG_TIMEOUT, "the log is not cleaned");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+    let runtime = runtime();
+    let client = runtime.block_on(fleet.client());
+    let log = client.log_id("c").unwrap();
+    let end = runtime.block_on(client.end_offset("c")).unwrap();
+    eventually("the log is cleaned", || {
+        runtime.block_on(client.stored_bounds(log)).unwrap().start >= end - 1
     });
 }
 
@@ -264,7 +261,7 @@ fn a_run_that_does_not_fit_takes_no_space_and_starts_once_it_fits() {
         return;
     };
     let Mounted { fleet, disks } = &mut cluster;
-    let log = fleet.dir("server.log");
+    let log = fleet.dir("n1.log");
     let http = unused_address();
     let metric = |name: &str| scrape(&http)[&format!("compaction_{name}")];
     let mut serve = fleet.command(&format!("serve n1 --spin never --http {http}"));
@@ -287,11 +284,7 @@ fn a_run_that_does_not_fit_takes_no_space_and_starts_once_it_fits() {
     (filling.set_len(filling.metadata().unwrap().len() - (24 << 20))).unwrap();
     let before = fleet.json("log describe c")["size_bytes"].clone();
     fleet.run(&format!("log alter c {EAGER} --yes"));
-    eventually("the server log names the need", || {
-        std::fs::read_to_string(&log)
-            .unwrap()
-            .contains("MiB of free disk space")
-    });
+    await_log(fleet, "n1", "MiB of free disk space");
     assert_eq!(fleet.json("log describe c")["size_bytes"], before);
     eventually("the metrics show the failure", || {
         metric("failing_logs") == 1.0 && metric("backlog_records") == 139.0

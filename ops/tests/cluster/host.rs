@@ -15,7 +15,6 @@ use rustix::process::{Signal, geteuid, kill_process};
 use serde_json::Value;
 
 use crate::offline::await_checkpoint;
-use crate::polled::field_of;
 
 #[test]
 fn a_node_stops_cleanly_whatever_the_state_of_its_standard_streams() {
@@ -53,8 +52,7 @@ fn a_node_stops_cleanly_whatever_the_state_of_its_standard_streams() {
     );
     kill_process(pid_of(&node.0), Signal::HUP).unwrap();
     // The kernel discards an ignored signal when it is sent, so the test need not wait.
-    let ignored = field_of(format!("/proc/{}", node.0.id()).as_ref(), "SigIgn:");
-    let ignored = u64::from_str_radix(&ignored, 16).unwrap();
+    let ignored = u64::from_str_radix(&node.status_field("SigIgn:"), 16).unwrap();
     assert_ne!(
         ignored & 1 << (Signal::HUP.as_raw() - 1),
         0,

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use ringwood_testing::{
-    Dev, Fleet, command, current, eventually, exits, feed, json, ringwood, setting, stderr,
-    succeed, tempdir,
+    Dev, Fleet, command, current, exits, feed, json, ringwood, setting, stderr, succeed, tempdir,
+    wait_for,
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -54,14 +54,12 @@ pub(crate) fn flip(path: &Path, byte: u64) {
 /// Waits until a running node's checkpoint of its first log is past `offset`, and returns the
 /// `inspect` document. Also retries if `inspect` takes a write in progress for damage.
 pub(crate) fn await_checkpoint(node: &Path, offset: u64) -> Value {
-    let mut inspected = Value::Null;
-    eventually("a checkpoint covers the offset", || {
+    wait_for("a checkpoint covers the offset", || {
         let output = run(&["inspect", "-o", "json"], node);
-        inspected = json(&output);
+        let inspected = json(&output);
         let next = &inspected["logs"][0]["checkpoint"]["next_offset"];
-        output.status.success() && !next.is_null() && number(next) > offset
-    });
-    inspected
+        (output.status.success() && !next.is_null() && number(next) > offset).then_some(inspected)
+    })
 }
 
 /// Runs a node until some of its records are in a segment, stops it, and returns its directory.

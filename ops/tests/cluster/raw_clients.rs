@@ -3,11 +3,9 @@
 use ringwood_core::frame::client::{Append, Fetch};
 use ringwood_core::frame::code::{NotCommittedReason, Outcome};
 use ringwood_core::log::block::write_record;
-use ringwood_testing::wire::{Answer, Wire};
-use ringwood_testing::{Fleet, Served, eventually, feed, pid_of, stderr};
+use ringwood_testing::wire::Wire;
+use ringwood_testing::{Fleet, eventually, feed, pid_of, stderr};
 use rustix::process::{Resource, Rlimit, prlimit};
-
-use crate::polled::field_of;
 
 const RECORD_SIZE: usize = 1_000_000;
 
@@ -34,11 +32,6 @@ fn fetch(group: u32, from: u64) -> Fetch {
     }
 }
 
-fn peak_mib(node: &Served) -> u64 {
-    let peak = field_of(format!("/proc/{}", node.0.id()).as_ref(), "VmHWM:");
-    peak.trim_end_matches(" kB").parse::<u64>().unwrap() >> 10
-}
-
 #[test]
 fn one_connection_reaches_every_shard_even_with_more_in_flight_than_the_queues_hold() {
     let fleet = Fleet::start(1, "--shards 3 --logs a,b");
@@ -49,9 +42,7 @@ fn one_connection_reaches_every_shard_even_with_more_in_flight_than_the_queues_h
     frames.iter().for_each(|frame| wire.send_bytes(frame));
     let mut committed = Vec::new();
     for _ in &frames {
-        let Answer::Append(reply) = wire.receive() else {
-            panic!("not an append reply")
-        };
+        let reply = wire.appended();
         if reply.outcome == Outcome::Committed.code() {
             committed.push((reply.offset, reply.request as u8));
         } else {
@@ -76,7 +67,8 @@ fn stalled_writers_and_readers_stay_within_the_budget_while_others_work() {
     fleet.await_health();
     let record = format!("{}\n", "x".repeat(RECORD_SIZE));
     fleet.feed("append a", &record.repeat(3));
-    let before = peak_mib(&fleet.running["n1"]);
+    let peak_mib = || fleet.running["n1"].memory_kib("VmHWM:") >> 10;
+    let before = peak_mib();
     let frame = append_frame(&mut Wire::greet(&fleet.addresses["n1"]), 1, 7);
     let connect = || Wire::greet(&fleet.addresses["n1"]);
 
@@ -98,7 +90,7 @@ fn stalled_writers_and_readers_stay_within_the_budget_while_others_work() {
     assert!(fleet.run("read a --timeout 60s") == record.repeat(5));
     // Without the budget, either group takes 200 MiB. The margin covers one turn's fetches and
     // the journal's buffers.
-    let grown = peak_mib(&fleet.running["n1"]) - before;
+    let grown = peak_mib() - before;
     assert!(grown < 100, "{grown} MiB");
 }
 

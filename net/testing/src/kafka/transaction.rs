@@ -5,21 +5,18 @@ use kafka_protocol::messages::{AddPartitionsToTxnRequest, EndTxnRequest, InitPro
 use kafka_protocol::records::Record;
 
 use super::{Raw, produce, record, text};
-use crate::wait::eventually;
+use crate::wait::{eventually, wait_for};
 
 /// Opens a transaction with one record in `t-0`, and returns the request that commits it.
 pub fn begin(broker: &str, value: &'static str) -> EndTxnRequest {
-    let (mut raw, mut producer) = (Raw::connect(broker), None);
+    let mut raw = Raw::connect(broker);
     let init = InitProducerIdRequest::default()
         .with_transactional_id(Some(text(value)))
         .with_transaction_timeout_ms(900_000);
-    eventually("the producer has an id", || {
-        producer = Some(raw.call(4, &init)).filter(|it| it.error_code == 0);
-        producer.is_some()
+    let (id, epoch) = wait_for("the producer has an id", || {
+        let it = raw.call(4, &init);
+        (it.error_code == 0).then_some((it.producer_id, it.producer_epoch))
     });
-    let (id, epoch) = producer
-        .map(|it| (it.producer_id, it.producer_epoch))
-        .unwrap();
     let topic = AddPartitionsToTxnTopic::default()
         .with_name(text("t"))
         .with_partitions(vec![0]);

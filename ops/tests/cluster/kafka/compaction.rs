@@ -5,11 +5,10 @@ use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::produce_request::PartitionProduceData;
 use kafka_protocol::messages::{DeleteRecordsRequest, ListOffsetsRequest};
 use kafka_protocol::records::Record;
 use ringwood_testing::eventually;
-use ringwood_testing::kafka::{Raw, encode, fetch, produce, record, records, text};
+use ringwood_testing::kafka::{Raw, batches, encode, fetch, record, records, text};
 
 use super::Brokers;
 use super::topics::{alter, settings};
@@ -71,11 +70,8 @@ fn a_compacted_topic_is_fetched_searched_and_trimmed_as_one_log() {
             timestamp: [1000, 9000, 2000, 8000, 3000, 4000, 5000, 6000, 7000][first + at as usize],
             ..record("value")
         });
-        let mut request = produce("t", 0, record(""));
-        request.topic_data[0].partition_data[0] =
-            PartitionProduceData::default().with_records(Some(encode(&Vec::from_iter(batch))));
-        raw.send(9, &request);
-        assert_eq!(raw.produced().base_offset, first as i64);
+        let batch = encode(&Vec::from_iter(batch));
+        assert_eq!(batches::send(raw, "t", &batch), (0, first as i64));
     }
     // The last batch is served whole.
     eventually("it is cleaned", || {

@@ -5,7 +5,7 @@ use kafka_protocol::ResponseError as Code;
 use kafka_protocol::records::Record;
 use ringwood_net::client::{ReadRequest, StoredMessage};
 use ringwood_testing::http::{get_json, scrape};
-use ringwood_testing::kafka::{Raw, encode, fetch, produce, record, records};
+use ringwood_testing::kafka::{Raw, batches, encode, fetch, record, records};
 use ringwood_testing::{Fleet, current, eventually, feed, runtime, stderr, unused_address};
 use serde_json::json;
 
@@ -31,11 +31,7 @@ fn keyed(key: &str, value: &str) -> Record {
 
 /// Returns the error code and the offset.
 fn send(raw: &mut Raw, topic: &str, record: Record, codec: u8) -> (i16, i64) {
-    let mut request = produce(topic, 0, ringwood_testing::kafka::record(""));
-    request.topic_data[0].partition_data[0].records = Some(compress(&encode(&[record]), codec));
-    raw.send(9, &request);
-    let response = raw.produced();
-    (response.error_code, response.base_offset)
+    batches::send(raw, topic, &compress(&encode(&[record]), codec))
 }
 
 /// The values of each partition, from one fetch.

@@ -15,15 +15,13 @@ const BUDGET: u64 = 384 << 20;
 
 /// Makes the node abort if its data grows by more than the budget.
 fn cap_memory(brokers: &Brokers) {
-    let node = &brokers.fleet.running["n1"].0;
-    let status = std::fs::read_to_string(format!("/proc/{}/status", node.id())).unwrap();
-    let mut words = status.split_whitespace().skip_while(|it| *it != "VmData:");
-    let limit = Some((words.nth(1).unwrap().parse::<u64>().unwrap() << 10) + BUDGET);
+    let node = &brokers.fleet.running["n1"];
+    let limit = Some((node.memory_kib("VmData:") << 10) + BUDGET);
     let limit = Rlimit {
         current: limit,
         maximum: limit,
     };
-    prlimit(Some(pid_of(node)), Resource::Data, limit).unwrap();
+    prlimit(Some(pid_of(&node.0)), Resource::Data, limit).unwrap();
 }
 
 fn join(raw: &mut Raw, group: &str) -> i16 {

@@ -1,12 +1,12 @@
 //! kcat, confluent-kafka and kafka-python. `.ci/run` installs them.
 
-use std::io::{BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use ringwood_testing::{
-    Dev, HANG_TIMEOUT, Served, command, eventually, next_line, reserve_ports, skip, succeed,
-    tempdir,
+    Dev, HANG_TIMEOUT, Served, command, eventually, next_line, reserve_ports, setting, skip,
+    succeed, tempdir,
 };
 use serde_json::Value;
 
@@ -88,8 +88,8 @@ fn dev_serves_kcat_and_survives_malformed_requests() {
     dev.await_status(0);
     if has_clients() {
         kcat(&broker, "-P -t new -p 1 -K:", "k:from kafka\n");
-        assert!(dev.feed(&["append", "new-1"], b"native\n").status.success());
-        assert_eq!(dev.run(&["read", "new-1"]).stdout, b"from kafka\nnative\n");
+        dev.feed("append new-1", "native\n");
+        assert_eq!(dev.run("read new-1"), "from kafka\nnative\n");
         assert_eq!(
             kcat(&broker, "-C -t new -e -f %o:%k:%s,", ""),
             "0:k:from kafka,1::native,"
@@ -140,21 +140,14 @@ fn no_record_is_lost_or_repeated_while_leaders_die_and_a_member_is_replaced() {
     if !has_clients() {
         return;
     }
-    let count: usize = std::env::var("KAFKA_RECORDS").map_or(100_000, |it| it.parse().unwrap());
+    let count = setting("KAFKA_RECORDS", 100_000);
     let mut brokers = Brokers::start(3, "--kafka-initial-rebalance-delay 0");
     brokers
         .fleet
         .run("log create load-0,load-1,load-2,load-3,load-4,load-5");
     let mut clients = brokers.python("faults");
-    let mut clients = Served(
-        clients
-            .arg(count.to_string())
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap(),
-    );
-    let mut lines = BufReader::new(clients.0.stdout.take().unwrap());
+    clients.arg(count.to_string()).stdin(Stdio::piped());
+    let (mut clients, mut lines) = Served::spawn(&mut clients);
     let mut resume = || {
         writeln!(clients.0.stdin.as_mut().unwrap()).unwrap();
         assert_eq!(next_line(&mut lines), "writing");

@@ -25,7 +25,9 @@ use kafka_protocol::protocol::Request;
 use kafka_protocol::records::Record;
 use ringwood_testing::http::scrape;
 use ringwood_testing::kafka::{Raw, fetch, produce, record, records, text};
-use ringwood_testing::{Fleet, Nodes, current, eventually, tempdir, unused_address};
+use ringwood_testing::{
+    Fleet, Nodes, current, eventually, runtime, tempdir, unused_address, wait_for,
+};
 
 use super::Brokers;
 
@@ -48,19 +50,16 @@ impl Brokers {
         request: &R,
         error_code: impl Fn(&R::Response) -> i16,
     ) -> Result<(String, R::Response), Code> {
-        let mut answer = None;
-        eventually("a node gives a final answer", || {
-            answer = self.fleet.running.keys().find_map(|name| {
+        wait_for("a node gives a final answer", || {
+            self.fleet.running.keys().find_map(|name| {
                 let response = self.connect(name).call(version, request);
                 match Code::try_from_code(error_code(&response)) {
                     None => Some(Ok((name.clone(), response))),
                     Some(Code::ConcurrentTransactions) => None,
                     Some(code) => (!code.is_retriable()).then_some(Err(code)),
                 }
-            });
-            answer.is_some()
-        });
-        answer.unwrap()
+            })
+        })
     }
 
     /// Waits until no transaction may change the offset of the group `g`.
@@ -298,16 +297,12 @@ fn an_operator_aborts_a_whole_transaction_and_cannot_leave_one_without_an_end() 
         brokers.fleet.fails(5, command, "open transactions in t-0");
     }
     // A program can still trim the log, and so can retention.
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    runtime.enable_all().build().unwrap().block_on(async {
+    runtime().block_on(async {
         let client = brokers.fleet.client().await;
         let end = client.end_offset("__kafka_groups").await.unwrap();
         client.trim("__kafka_groups", end).await.unwrap();
     });
-    brokers.fleet.running.clear();
-    for name in ["n1", "n2", "n3"] {
-        brokers.serve(name);
-    }
+    brokers.restart_all();
     brokers.assert_committed("");
     brokers.fleet.run(delete);
 }

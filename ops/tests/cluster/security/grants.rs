@@ -1,7 +1,6 @@
 //! Grants, as the command line and the wire protocol enforce them.
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::Stdio;
 
 use ringwood_core::frame::client::{Fetch, TrimRequest};
 use ringwood_core::frame::greeting::Hello;
@@ -11,7 +10,8 @@ use ringwood_net::client::{AppendError, Batch, FetchError, Ticket, TransactionSt
 use ringwood_net::config::Identity;
 use ringwood_testing::wire::hello;
 use ringwood_testing::{
-    Dev, Served, command, current, eventually, exits, next_line, runtime, succeed, tempdir,
+    Dev, Served, command, current, eventually, exits, next_line, runtime, spawn_piped, succeed,
+    tempdir,
 };
 use rustix::process::Signal;
 
@@ -90,6 +90,9 @@ fn topic_commands_need_the_grants_of_the_partitions() {
         ("admin", "topic create elsewhere"),
         ("append", "topic consume app"),
         ("append", "topic alter app -c retention.ms=1"),
+        ("read", "topic produce app --dry-run"),
+        ("read", "log trim app-0 --before 0 --dry-run"),
+        ("admin", "scrub --dry-run"),
         ("read", "topic delete app --yes"),
         ("admin", "consumer seek g --topic app --to end"),
     ] {
@@ -275,8 +278,7 @@ fn commands_that_wait_end_when_they_are_denied() {
         fleet.run(&format!("lease acquire {lease} --holder h --ttl 1h"));
         let spawn = |args: &str| {
             let mut command = fleet.command(&format!("--tls-cert certs/alice.crt {args}"));
-            command.stdin(Stdio::piped()).stdout(Stdio::piped());
-            Served(command.stderr(Stdio::piped()).spawn().unwrap())
+            Served(spawn_piped(&mut command))
         };
         let mut waiting = vec![
             spawn("append a --timeout 3s"),

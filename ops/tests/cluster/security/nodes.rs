@@ -153,15 +153,7 @@ fn stalled_handshakes_cause_no_election_and_stay_within_the_budget() {
     fleet.feed("append a", "before\n");
     let before = fleet.json("status")["logs"][0].clone();
     let leader = before["leader"].as_str().unwrap();
-    let memory = |field: &str| -> u64 {
-        let status =
-            fs::read_to_string(format!("/proc/{}/status", fleet.running[leader].0.id())).unwrap();
-        let line = status
-            .lines()
-            .find_map(|line| line.strip_prefix(field))
-            .unwrap();
-        line.trim_end_matches("kB").trim().parse().unwrap()
-    };
+    let memory = |field| fleet.running[leader].memory_kib(field);
     let (address, resident) = (&fleet.addresses[leader], memory("VmRSS:"));
     let hello = fleet
         .load_tls("admin")

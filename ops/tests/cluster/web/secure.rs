@@ -4,7 +4,7 @@ use std::io::BufRead;
 use std::process::Command;
 
 use ringwood_testing::http::get;
-use ringwood_testing::{Dev, command, current, eventually, succeed, tempdir};
+use ringwood_testing::{Dev, eventually, succeed, tempdir};
 use serde_json::{Value, json};
 
 use super::pages::browser;
@@ -20,14 +20,9 @@ fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
     let address = &url.unwrap().replace('/', "");
     let certs = dir.path().join("certs");
     let admin = |args: &str, stdin: &str| {
-        let mut command = command(current(), args);
-        command
-            .current_dir(dir.path())
-            .env("RINGWOOD_ENDPOINTS", &dev.endpoints);
-        succeed(
-            command.env("RINGWOOD_TLS_CERT", certs.join("admin.crt")),
-            stdin,
-        )
+        let mut command = dev.command(args);
+        command.env("RINGWOOD_TLS_CERT", certs.join("admin.crt"));
+        succeed(command.current_dir(dir.path()), stdin)
     };
     // Status 0 means that the handshake failed.
     let https = |user: Option<&str>, path: &str| {
