@@ -6,7 +6,6 @@ mod embedding;
 mod handles;
 mod local;
 mod log_handle;
-mod repair;
 mod slow_links;
 mod tails;
 mod trim;
