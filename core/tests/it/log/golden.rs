@@ -11,6 +11,7 @@ use ringwood_core::frame::sum::crc32c;
 use ringwood_core::id::{
     ClusterId, Epoch, GroupId, Index, NodeId, Offset, ProducerId, Sequence, Term, UnixSeconds,
 };
+use ringwood_core::log::Journal;
 use ringwood_core::log::block::{AppendHeader, Block, BlockKind, write_record};
 use ringwood_core::log::builder::{BlockBuilder, BlockStart};
 use ringwood_core::log::checkpoint::Checkpoint;
@@ -19,9 +20,9 @@ use ringwood_core::log::journal::JournalRecovered;
 use ringwood_core::log::producers::Producers;
 use ringwood_core::log::ring::Ring;
 use ringwood_core::log::segment::{SegmentHeader, SegmentState};
-use ringwood_core::log::{HardState, Journal};
 
 use crate::golden::golden;
+use crate::log::node::voted;
 
 fn check(name: &str, bytes: &[u8]) {
     let mut text = String::new();
@@ -109,10 +110,7 @@ fn flush_encoding_is_unchanged() {
     journal.stored(opening.write);
     check("log_opening_flush.hex", &opening.runs.concat());
     let lsn = journal.open_lsn().expect("the journal has room");
-    let hard = HardState {
-        term: Term(2),
-        vote: Some(NodeId(0x99)),
-    };
+    let hard = voted(2, 0x99);
     journal.put_hard_state(GroupId(3), hard);
     journal
         .copy_block(&Block::check(&block()).expect("a valid block"))

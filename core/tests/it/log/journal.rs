@@ -110,12 +110,7 @@ fn a_block_switches_to_another_run_when_the_open_one_is_full() {
     let mut node = Node::new();
     let mut lsns = Vec::new();
     for _ in 0..10 {
-        let bytes = node.block(15_000);
-        let entry = node
-            .journal
-            .copy_block(&Block::check(&bytes).expect("a valid block"));
-        let entry = entry.expect("the journal has room");
-        node.tail.push(entry);
+        let entry = node.add(15_000).expect("the journal has room");
         lsns.push(entry.place.lsn);
         assert_eq!(node.journal.open_lsn(), Some(entry.place.lsn));
     }
@@ -170,10 +165,7 @@ fn copy_block_succeeds_whenever_takes_copies_is_true() {
                     is_full = true;
                     break;
                 }
-                let bytes = node.block(size);
-                let block = Block::check(&bytes).expect("a valid block");
-                let entry = node.journal.copy_block(&block);
-                node.tail.push(entry.expect("the journal reported room"));
+                node.add(size).expect("the journal reported room");
             }
             node.flush();
             if is_full {

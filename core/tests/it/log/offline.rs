@@ -16,8 +16,8 @@ use ringwood_core::log::segment::{SegmentError, SegmentHeader, SegmentState};
 use crate::log::disk::Rng;
 use crate::log::node::{GROUP, Node, RING, voted};
 
-pub(crate) const CLUSTER: ClusterId = ClusterId(77);
-pub(crate) const NODE_TAG: u32 = 9;
+const CLUSTER: ClusterId = ClusterId(77);
+const NODE_TAG: u32 = 9;
 const EIO: DiskFault = DiskFault { errno: 5 };
 
 pub(crate) type Read = Box<dyn FnMut(u64, usize) -> Result<Bytes, DiskFault>>;
@@ -236,6 +236,15 @@ fn audit(images: [&[u8]; 2], vouched: [u64; 2], last: Base) -> Findings {
     audit.finish(Some(last))
 }
 
+/// Audits `image` alone, in the place of the sealed segment `made`.
+pub(crate) fn audit_sealed(number: u32, made: &Made, image: &[u8], bad: Option<u64>) -> Findings {
+    let mut audit = Audit::new(CLUSTER, NODE_TAG, GROUP);
+    let pieces = SegmentPieces::new(image.len() as u64, reader(image, bad));
+    let pieces = whole(pieces, image.len()).into_iter();
+    audit.segment(number, End::Sealed(made.data_size), pieces);
+    audit.finish(Some(made.after))
+}
+
 fn vouched(made: &[Made; 2]) -> [u64; 2] {
     [made[0].data_size, made[1].data_size]
 }
@@ -392,14 +401,7 @@ fn an_unreadable_sector_loses_only_the_data_that_overlaps_it() {
     let made = two_segments();
     let image = &made[0].image;
     for sector in 0..image.len() as u64 / 4096 {
-        let mut audit = Audit::new(CLUSTER, NODE_TAG, GROUP);
-        let pieces = SegmentPieces::new(image.len() as u64, reader(image, Some(sector)));
-        audit.segment(
-            0,
-            End::Sealed(made[0].data_size),
-            whole(pieces, image.len()).into_iter(),
-        );
-        let found = audit.finish(Some(made[0].after));
+        let found = audit_sealed(0, &made[0], image, Some(sector));
         let fault = only(&found);
         let is_footer = sector * 4096 >= made[0].data_size;
         let expected = match is_footer {
@@ -439,23 +441,20 @@ fn a_segment_of_unknown_size_ends_at_its_last_block() {
     let made = two_segments();
     let mut image = made[1].image[..made[1].data_size as usize].to_vec();
     image.extend([0xEE; 4096]);
-    let mut audit = Audit::new(CLUSTER, NODE_TAG, GROUP);
-    let pieces = SegmentPieces::new(image.len() as u64, reader(&image, None));
-    audit.segment(1, End::Unknown, pieces);
-    let found = audit.finish(None);
+    let audit = |image: &[u8]| {
+        let mut audit = Audit::new(CLUSTER, NODE_TAG, GROUP);
+        let pieces = SegmentPieces::new(image.len() as u64, reader(image, None));
+        audit.segment(1, End::Unknown, pieces);
+        audit.finish(None)
+    };
+    let found = audit(&image);
     assert!(found.faults.is_empty(), "{found:#?}");
     assert_eq!((found.block_count, found.last), (6, made[1].after));
     assert_eq!(found.last.next_offset, Offset(15));
     // Damage before a valid block is still reported, because that range must have been written.
     let (position, header) = made[1].blocks[2];
     image[position as usize + 100] ^= 1;
-    let mut audit = Audit::new(CLUSTER, NODE_TAG, GROUP);
-    audit.segment(
-        1,
-        End::Unknown,
-        SegmentPieces::new(image.len() as u64, reader(&image, None)),
-    );
-    let found = audit.finish(None);
+    let found = audit(&image);
     assert_eq!(only(&found).blocks, Some((header.index, header.index)));
 }
 
@@ -493,14 +492,7 @@ fn garbage_is_reported_and_parsing_continues() {
         journal_pieces(&images[1], None);
         let blocks: u64 = [&images[1], &images[0]]
             .map(|image| {
-                let pieces = SegmentPieces::new(image.len() as u64, reader(image, None));
-                let mut audit = Audit::new(CLUSTER, NODE_TAG, GROUP);
-                audit.segment(
-                    0,
-                    End::Sealed(made[0].data_size),
-                    whole(pieces, image.len()).into_iter(),
-                );
-                let findings = audit.finish(Some(made[0].after));
+                let findings = audit_sealed(0, &made[0], image, None);
                 let is_changed = *image != made[0].image;
                 assert_eq!(is_changed, !findings.faults.is_empty(), "{findings:#?}");
                 findings.block_count

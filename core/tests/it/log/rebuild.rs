@@ -6,12 +6,11 @@ use ringwood_core::frame::sum::Sum;
 use ringwood_core::id::Offset;
 use ringwood_core::log::footer::{SEGMENT_FOOTER_SIZE, SegmentFooter};
 use ringwood_core::log::offline::{
-    Audit, End, Missing, Rebuild, RebuildError, SegmentEnd, SegmentPieces, What,
+    Missing, Rebuild, RebuildError, SegmentEnd, SegmentPieces, What,
 };
 use ringwood_core::log::segment::{SEGMENT_HEADER_SIZE, SegmentHeader, SegmentState};
 
-use crate::log::node::GROUP;
-use crate::log::offline::{CLUSTER, Made, NODE_TAG, reader, two_segments};
+use crate::log::offline::{Made, audit_sealed, reader, two_segments};
 
 /// The segment's end, as the other files of the directory would record it.
 fn end(made: &Made) -> SegmentEnd {
@@ -33,11 +32,11 @@ fn state(made: &Made) -> &[u8] {
 }
 
 fn begin(made: &Made, image: &[u8]) -> Rebuild {
-    begin_with(header(made), made, image)
+    begin_with(header(made), end(made), image)
 }
 
-fn begin_with(header: SegmentHeader, made: &Made, image: &[u8]) -> Rebuild {
-    let mut rebuild = Rebuild::new(header, end(made));
+fn begin_with(header: SegmentHeader, end: SegmentEnd, image: &[u8]) -> Rebuild {
+    let mut rebuild = Rebuild::new(header, end);
     for piece in SegmentPieces::new(image.len() as u64, reader(image, None)) {
         if let What::Block(block) = &piece.what {
             rebuild.take(block);
@@ -58,10 +57,7 @@ fn given(made: &Made, missing: Missing) -> Bytes {
 }
 
 fn is_sound(made: &Made, image: &[u8]) -> bool {
-    let mut audit = Audit::new(CLUSTER, NODE_TAG, GROUP);
-    let pieces = SegmentPieces::new(image.len() as u64, reader(image, None));
-    audit.segment(header(made).segment, End::Sealed(made.data_size), pieces);
-    let findings = audit.finish(Some(made.after));
+    let findings = audit_sealed(header(made).segment, made, image, None);
     findings.faults.is_empty() && findings.block_count == made.blocks.len() as u64
 }
 
@@ -118,33 +114,22 @@ fn blocks_that_do_not_match_the_gap_are_rejected() {
     let mut rebuild = begin(&made, &image);
     let missing = rebuild.missing().expect("a block is missing");
     assert_eq!((missing.first, missing.last), (lost.index, lost.index));
+    let between = |made: &Made, from: usize, to: usize| {
+        let [first, last] = [from, to].map(|at| made.blocks[at].1.index);
+        let range = Missing {
+            first,
+            last,
+            ..missing
+        };
+        given(made, range)
+    };
     let wrong = [
         Bytes::new(),
         // The previous block, corrupt bytes, another segment's block, and one block too many.
-        given(
-            &made,
-            Missing {
-                first: made.blocks[3].1.index,
-                last: made.blocks[3].1.index,
-                ..missing
-            },
-        ),
+        between(&made, 3, 3),
         Bytes::copy_from_slice(&image[position as usize..][..lost.size as usize]),
-        given(
-            &other,
-            Missing {
-                first: other.blocks[0].1.index,
-                last: other.blocks[0].1.index,
-                ..missing
-            },
-        ),
-        given(
-            &made,
-            Missing {
-                last: made.blocks[5].1.index,
-                ..missing
-            },
-        ),
+        between(&other, 0, 0),
+        between(&made, 4, 5),
     ];
     for bytes in wrong {
         assert_eq!(rebuild.give(missing, &bytes), Err(RebuildError::NotThose));
@@ -160,12 +145,7 @@ fn a_valid_block_of_another_history_is_fetched_again() {
     // The next segment expects a different last block than this file holds.
     let mut end = end(&made);
     end.sum ^= 1;
-    let mut rebuild = Rebuild::new(header(&made), end);
-    for piece in SegmentPieces::new(made.image.len() as u64, reader(&made.image, None)) {
-        if let What::Block(block) = &piece.what {
-            rebuild.take(block);
-        }
-    }
+    let mut rebuild = begin_with(header(&made), end, &made.image);
     let missing = rebuild
         .missing()
         .expect("the foreign block counts as missing");
@@ -178,7 +158,7 @@ fn blocks_that_do_not_follow_the_header_are_refused() {
     let [made, _] = two_segments();
     let mut header = header(&made);
     header.previous_sum ^= 1;
-    let mut rebuild = begin_with(header, &made, &made.image);
+    let mut rebuild = begin_with(header, end(&made), &made.image);
     assert_eq!(rebuild.missing(), None);
     let refused = rebuild
         .finish(state(&made))
@@ -216,10 +196,7 @@ fn a_segment_can_be_rebuilt_from_any_of_its_blocks_on() {
                 assert_eq!(new_header.previous_sum, first.previous_sum);
                 let state = SegmentState::check(&new_header, &file[SEGMENT_HEADER_SIZE..]);
                 assert_eq!(state.expect("valid").voters, recorded.voters);
-                let mut audit = Audit::new(CLUSTER, NODE_TAG, GROUP);
-                let pieces = SegmentPieces::new(file.len() as u64, reader(&file, None));
-                audit.segment(new_header.segment, End::Sealed(made.data_size), pieces);
-                let findings = audit.finish(Some(made.after));
+                let findings = audit_sealed(new_header.segment, &made, &file, None);
                 assert!(findings.faults.is_empty(), "{:?}", findings.faults);
                 assert_eq!(findings.block_count, (last - at + 1) as u64);
             }
