@@ -16,8 +16,9 @@ use super::shared_path;
 use crate::ring::Waker;
 use crate::threading::Worker;
 
-/// A file is read whole once the logs that are read within `WINDOW` have this much of it.
-const WANTED_SIZE_MIN: u64 = JOURNAL_FILE_SIZE / 4;
+/// A file is read whole once the logs that are read within `WINDOW` have this much of it. A node that leads a third of
+/// its logs stays below that, and would otherwise read three times what its consumers need.
+const WANTED_SIZE_MIN: u64 = JOURNAL_FILE_SIZE / 2;
 /// Independent consumers drift apart by seconds. After this long, the page cache may have dropped a file.
 const WINDOW: Nanos = Nanos::from_millis(16_000);
 /// A reader counts for this many of its next spans. Otherwise the fastest readers would never share.
@@ -176,7 +177,7 @@ mod tests {
 
     #[test]
     fn only_simultaneous_readers_of_scattered_blocks_use_the_page_cache() {
-        assert_eq!(direct_count(16 << 10, Nanos(1)), 16);
+        assert_eq!(direct_count(16 << 10, Nanos(1)), 32);
         assert_eq!(direct_count(16 << 10, Nanos::from_millis(3_000)), 64);
         assert_eq!(direct_count(256 << 10, Nanos(1)), 64);
     }
