@@ -18,15 +18,15 @@ async fn append_p50(dir: &Path, count: usize) -> f64 {
     let cluster = Cluster::start(dir, options).expect("the node starts");
     let log = cluster.connect().await.expect("the node answers").log("a");
     let mut times = Vec::new();
-    // The first half is the warm-up.
-    for _ in 0..2 * count {
+    let warm_up_count = count / 10;
+    for _ in 0..warm_up_count + count {
         let started = Instant::now();
         log.append(vec![7; 256]).await.expect("it is committed");
         times.push(started.elapsed());
     }
     cluster.stop().expect("a clean stop");
     std::fs::remove_dir_all(dir).expect("the directory can be removed");
-    times[count..]
+    times[warm_up_count..]
         .select_nth_unstable(count / 2)
         .1
         .as_secs_f64()
@@ -36,12 +36,12 @@ async fn append_p50(dir: &Path, count: usize) -> f64 {
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     let is_bench = std::env::args().any(|argument| argument == "--bench");
-    let (round_count, count) = if is_bench { (7, 5_000) } else { (1, 10) };
+    let (round_count, count) = if is_bench { (3, 70_000) } else { (1, 10) };
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let dir = base.join(format!("ringwood-embedded-{}", std::process::id()));
     let options = FloorOptions {
         round_count: 1,
-        sample_count: count,
+        sample_count: count.min(5_000),
         ..FloorOptions::new(base)
     };
     let mut rounds = Vec::new();
