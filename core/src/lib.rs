@@ -21,6 +21,8 @@ pub mod client;
 pub mod clocks;
 #[doc(hidden)]
 pub mod compaction;
+#[doc(hidden)]
+pub mod fitness;
 #[cfg_attr(not(api_check), doc(hidden))]
 pub mod frame;
 #[doc(hidden)]

@@ -4,16 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::access::CertificateId;
 use super::change::listed;
-use super::{Catalog, Check, Disk, Obstacle, Refusal};
+use super::{Catalog, Check, Disk, Refusal};
+use crate::fitness::{self, DUTIES, Duty, Obstacle};
 use crate::id::{GroupId, NodeId};
 use crate::topology::{ReplicaEnd, ReplicaSummary};
+
+type Filter<'a> = &'a dyn Fn(NodeId) -> bool;
 
 /// What the planning node has observed. The default assumes that everything works.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     /// Nodes that do not answer.
     pub down: BTreeSet<NodeId>,
-    /// Nodes that gossip does not consider alive, and that were not asked. Placement avoids them, and the
+    /// Nodes that have been silent lately, and were not waited for. Placement avoids them, and the
     /// failures tolerated count them as failed, but no plan is refused for them.
     pub suspect: BTreeSet<NodeId>,
     /// Replicas of running nodes that cannot count toward a quorum.
@@ -26,7 +29,7 @@ pub struct Health {
     pub ends: BTreeMap<GroupId, ReplicaEnd>,
     /// Free space. A node without an entry is assumed to have enough.
     pub disks: BTreeMap<NodeId, Disk>,
-    /// What running nodes report. It explains waits, and does not affect plans.
+    /// What running nodes report about themselves and their links.
     pub obstacles: BTreeMap<NodeId, Vec<Obstacle>>,
     /// The logs in which a transaction is open, according to their leaders.
     pub transacting: BTreeSet<GroupId>,
@@ -50,13 +53,49 @@ impl Health {
                     self.transacting.insert(replica.group);
                 }
             }
-            if replica.stalls {
-                self.suspect.insert(node);
-            }
-            if !replica.is_healthy {
-                self.unfit.insert((replica.group, node));
-            }
         }
+        self.observe_faults(node, replicas);
+    }
+
+    /// Adds only what is wrong. Release 0.1.4 reports a stalled disk nowhere else.
+    pub fn observe_faults(&mut self, node: NodeId, replicas: &[ReplicaSummary]) {
+        let unfit = replicas.iter().filter(|it| !it.is_healthy);
+        self.unfit.extend(unfit.map(|it| (it.group, node)));
+        let stalls = replicas.iter().any(|it| it.stalls);
+        (self.obstacles.entry(node).or_default()).extend(stalls.then_some(Obstacle::DiskSlow));
+    }
+
+    /// Whether a node can do this now, apart from what the catalog records.
+    pub fn judge(&self, node: NodeId, duty: Duty) -> Result<(), Obstacle> {
+        self.judge_among(node, duty, &|_| true)
+    }
+
+    /// A link is broken if both ends say so. It counts against the end that has more such links to `peers`
+    /// that otherwise work, so those that pass all reach each other.
+    fn judge_among(&self, node: NodeId, duty: Duty, peers: Filter<'_>) -> Result<(), Obstacle> {
+        let reports = |node: NodeId| self.obstacles.get(&node).map_or(&[][..], Vec::as_slice);
+        let own = |node| {
+            let down = self.down.contains(&node).then_some(Obstacle::Down);
+            (reports(node)
+                .iter()
+                .filter(|it| it.peer().is_none())
+                .cloned())
+            .chain(down)
+        };
+        let says = |node, peer| reports(node).contains(&Obstacle::BrokenLink(peer));
+        let works = |peer| peers(peer) && fitness::judge(duty, own(peer)).is_ok();
+        let lost = |node| {
+            let silent = reports(node).iter().filter_map(Obstacle::peer);
+            BTreeSet::from_iter(
+                silent.filter(|it| says(node, *it) && says(*it, node) && works(*it)),
+            )
+        };
+        let links = lost(node);
+        let blamed = (links.iter()).find(|it| (lost(**it).len(), **it) < (links.len(), node));
+        fitness::judge(
+            duty,
+            own(node).chain(blamed.copied().map(Obstacle::BrokenLink)),
+        )
     }
 
     pub(super) fn size_of(&self, group: GroupId) -> u64 {
@@ -64,30 +103,63 @@ impl Health {
     }
 
     pub(super) fn is_live(&self, group: GroupId, node: NodeId) -> bool {
-        !self.down.contains(&node) && !self.unfit.contains(&(group, node))
+        self.judge(node, Duty::Vote).is_ok() && !self.unfit.contains(&(group, node))
     }
 
     pub(super) fn is_trusted(&self, group: GroupId, node: NodeId) -> bool {
-        self.is_live(group, node) && !self.suspect.contains(&node)
+        !self.is_doubtful(node) && !self.unfit.contains(&(group, node))
+    }
+
+    pub(super) fn is_doubtful(&self, node: NodeId) -> bool {
+        self.suspect.contains(&node) || self.judge(node, Duty::Commit).is_err()
+    }
+
+    /// The voters that do not count toward this majority. A replica that is unfit counts as down.
+    fn failed(&self, group: GroupId, voters: &[NodeId], duty: Duty) -> Vec<(NodeId, Obstacle)> {
+        let is_fit = |node| voters.contains(&node) && !self.unfit.contains(&(group, node));
+        let failure = |&node: &NodeId| match self.judge_among(node, duty, &is_fit) {
+            Ok(()) => (!is_fit(node)).then_some((node, Obstacle::Down)),
+            Err(obstacle) => Some((node, obstacle)),
+        };
+        voters.iter().filter_map(failure).collect()
     }
 
     /// The further failures that these voters tolerate; `None` without a live majority.
     pub(super) fn tolerance(&self, group: GroupId, voters: &[NodeId]) -> Option<usize> {
-        let live = voters.iter().filter(|node| self.is_live(group, **node));
-        live.count().checked_sub(voters.len() / 2 + 1)
+        let live_count = voters.len() - self.failed(group, voters, Duty::Vote).len();
+        live_count.checked_sub(voters.len() / 2 + 1)
     }
 }
 
 impl Catalog {
+    /// The names of the duties that a node cannot do, each with the code of the reason.
+    #[must_use]
+    pub fn unfitness(&self, node: NodeId, health: &Health) -> BTreeMap<String, String> {
+        let failed = DUTIES.into_iter().filter_map(|(name, duty)| {
+            let all = fitness::recorded(&self.topology, node).chain(health.judge(node, duty).err());
+            Some((name.into(), fitness::judge(duty, all).err()?.code().into()))
+        });
+        failed.collect()
+    }
+
     /// Checks that every log on these nodes has a live majority without them all.
     pub fn check_stop(&self, names: &[String], mut health: Health) -> Result<(), Refusal> {
         let nodes = names.iter().map(|name| self.find_node(name));
         let nodes = nodes.collect::<Result<BTreeSet<NodeId>, Refusal>>()?;
         health.down.extend(&nodes);
+        // A stop can wait, so one end's doubt about a link is enough. Release 0.1.4 reports no links.
+        for (node, obstacles) in health.obstacles.clone() {
+            let peers = obstacles.iter().filter_map(Obstacle::peer);
+            for (from, to) in peers.flat_map(|peer| [(node, peer), (peer, node)]) {
+                (health.obstacles.entry(from).or_default()).push(Obstacle::BrokenLink(to));
+            }
+        }
+        let failed = |group, voters: &[NodeId]| health.failed(group, voters, Duty::Commit);
         let mut failing = self.topology.logs.iter().filter_map(|(group, log)| {
             let sets = [self.origin_of(*group), &log.voters, self.target_of(*group)];
             let fails = |set: &&[NodeId]| {
-                set.iter().any(|it| nodes.contains(it)) && health.tolerance(*group, set).is_none()
+                set.iter().any(|it| nodes.contains(it))
+                    && 2 * failed(*group, set).len() >= set.len()
             };
             Some((*group, log.shown_name(), sets.into_iter().find(fails)?))
         });
@@ -95,10 +167,9 @@ impl Catalog {
         let Some((group, _, voters)) = failing.next() else {
             return Ok(());
         };
-        let others = voters
-            .iter()
-            .filter(|it| !nodes.contains(it) && !health.is_live(group, **it));
-        let fix = match self.names(others) {
+        let mut others = failed(group, voters);
+        others.retain(|(node, _)| !nodes.contains(node));
+        let fix = match self.names(others.iter().map(|(node, _)| node)) {
             others if others.is_empty() && voters.len() >= 3 => {
                 "stop fewer nodes at a time; 'ringwood member balance' spreads logs over racks"
                     .to_owned()
@@ -107,7 +178,10 @@ impl Catalog {
                 "a log needs 3 replicas to survive a stop; see 'ringwood log alter --replicas'"
                     .to_owned()
             }
-            others => format!("wait until {others} is up and has caught up"),
+            names => match others.iter().find(|(_, it)| *it != Obstacle::Down) {
+                Some((node, it)) => format!("first repair {}", self.explain(*node, it)),
+                None => format!("wait until {names} is up and has caught up"),
+            },
         };
         Err(Refusal::new(
             Check::NoMajority,

@@ -47,6 +47,10 @@ pub struct Overview {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_waiting: Option<(u64, u64)>,
+    /// What healing waits for.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub healing: Vec<String>,
     /// By name.
     pub members: Vec<MemberView>,
     /// In order of creation.
@@ -93,6 +97,10 @@ pub struct MemberView {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<super::Expiries>,
+    /// See [`Catalog::unfitness`].
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unfit: BTreeMap<String, String>,
 }
 
 /// A node's part in the cluster.
@@ -284,6 +292,7 @@ impl Catalog {
                 .is_some_and(|log| log.holders.contains(id)),
             disk: None,
             certificates: None,
+            unfit: BTreeMap::new(),
         });
         let mut members: Vec<MemberView> = members.collect();
         members
@@ -311,6 +320,7 @@ impl Catalog {
         Overview {
             archive_grace: archive.map(|it| it.grace.seconds()),
             archive_waiting: archive.and_then(|it| it.grace.waiting()),
+            healing: Vec::new(),
             time: None,
             earliest_time: None,
             revision: self.topology.revision,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::change::listed;
-use super::{Catalog, Health};
+use super::{Catalog, Duty, Health, Obstacle};
 use crate::id::{GroupId, NodeId};
 
 /// The waits that are reported. Faults come first.
@@ -15,8 +15,8 @@ const WAIT_COUNT_MAX: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Wait {
-    /// `node_down`, `disk_full`, `journal_full`, `not_applying`, `no_leader`, `creating`,
-    /// `catching_up` or `switching`. Later releases may add others.
+    /// `node_down`, `broken_link`, `disk_hung`, `disk_slow`, `disk_full`, `journal_full`, `certificate_expired`,
+    /// `not_applying`, `no_leader`, `creating`, `catching_up` or `switching`. Later releases may add others.
     pub cause: String,
     /// The node concerned, if there is one.
     pub node: Option<String>,
@@ -24,20 +24,9 @@ pub struct Wait {
     pub text: String,
 }
 
-/// Why a node cannot take part in a move.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Obstacle {
-    Down,
-    DiskFull,
-    JournalFull,
-    /// It cannot use the latest topology, for this reason.
-    NotApplying(String),
-}
-
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Cause<'a> {
-    Obstacle(NodeId, &'a Obstacle),
+enum Cause {
+    Obstacle(NodeId, Obstacle),
     NoLeader,
     Creating(NodeId),
     CatchingUp(NodeId),
@@ -55,7 +44,7 @@ impl Catalog {
     /// What the running operation waits for. `health` describes the [moving holders](Self::moving_holders).
     #[must_use]
     pub fn waits(&self, health: &Health) -> Vec<Wait> {
-        let mut causes: BTreeMap<Cause<'_>, Vec<&str>> = BTreeMap::new();
+        let mut causes: BTreeMap<Cause, Vec<&str>> = BTreeMap::new();
         for group in self.running.iter().flat_map(|it| it.active.keys()) {
             for cause in self.causes(*group, health) {
                 let logs = causes.entry(cause).or_default();
@@ -69,12 +58,9 @@ impl Catalog {
     }
 
     /// A move needs its learners, its leader, and majorities of the old and the new voters.
-    fn causes<'a>(&self, group: GroupId, health: &'a Health) -> Vec<Cause<'a>> {
-        let obstacles = |node: NodeId| {
-            let reported = health.obstacles.get(&node).into_iter().flatten();
-            reported.chain(health.down.contains(&node).then_some(&Obstacle::Down))
-        };
-        let works = |node: &NodeId| obstacles(*node).next().is_none();
+    fn causes(&self, group: GroupId, health: &Health) -> Vec<Cause> {
+        let judge = |node| (health.judge(node, Duty::Hold)).and(health.judge(node, Duty::Commit));
+        let works = |node: &NodeId| judge(*node).is_ok();
         let leader = health.leaders.get(&group).copied();
         let mut needed: BTreeSet<NodeId> = self.learners_of(group).chain(leader).collect();
         for voters in [self.origin_of(group), self.target_of(group)] {
@@ -82,9 +68,9 @@ impl Catalog {
                 needed.extend(voters);
             }
         }
-        let mut causes: Vec<Cause<'_>> = needed
+        let mut causes: Vec<Cause> = needed
             .into_iter()
-            .flat_map(|node| obstacles(node).map(move |it| Cause::Obstacle(node, it)))
+            .filter_map(|node| Some(Cause::Obstacle(node, judge(node).err()?)))
             .chain(leader.is_none().then_some(Cause::NoLeader))
             .collect();
         if causes.is_empty() {
@@ -100,17 +86,23 @@ impl Catalog {
         causes
     }
 
-    fn describe(&self, cause: &Cause<'_>, logs: &str) -> Wait {
+    /// A node's name, and what is wrong with it.
+    pub(super) fn explain(&self, node: NodeId, obstacle: &Obstacle) -> String {
+        format!("{}{}", self.topology.name_of(node), self.clause(obstacle))
+    }
+
+    fn clause(&self, obstacle: &Obstacle) -> String {
+        let (_, words) = obstacle.words();
+        match obstacle {
+            Obstacle::NotApplying(reason) => format!(" ({reason})"),
+            Obstacle::BrokenLink(peer) => format!(", {words} {}", self.topology.name_of(*peer)),
+            _ => format!(", {words}"),
+        }
+    }
+
+    fn describe(&self, cause: &Cause, logs: &str) -> Wait {
         let (cause, node, text) = match *cause {
-            Cause::Obstacle(node, obstacle) => {
-                let (cause, text) = match obstacle {
-                    Obstacle::Down => ("node_down", ", which is unreachable".into()),
-                    Obstacle::DiskFull => ("disk_full", ", whose disk is full".into()),
-                    Obstacle::JournalFull => ("journal_full", ", whose journal is full".into()),
-                    Obstacle::NotApplying(reason) => ("not_applying", format!(" ({reason})")),
-                };
-                (cause, Some(node), text)
-            }
+            Cause::Obstacle(node, ref it) => (it.code(), Some(node), self.clause(it)),
             Cause::NoLeader => ("no_leader", None, format!("a leader of {logs}")),
             Cause::Creating(node) => ("creating", Some(node), format!(" to create {logs}")),
             Cause::CatchingUp(node) => {

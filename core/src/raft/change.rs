@@ -275,7 +275,7 @@ impl Raft {
     }
 
     /// Whether this node leads although the committed configuration wants other voters.
-    pub(super) fn must_hand_over(&self) -> bool {
+    pub(crate) fn must_hand_over(&self) -> bool {
         self.is_leader()
             && !self.voters().contains(&self.config.me)
             && self.has_committed_configuration()
@@ -289,7 +289,7 @@ impl Raft {
         self.tail.term_at(self.commit) == Some(self.hard.term)
     }
 
-    fn is_live(&self, peer: NodeId) -> bool {
+    pub(crate) fn is_live(&self, peer: NodeId) -> bool {
         // A new leader counts every peer as heard, so require an acknowledgement too.
         self.progress(peer).is_some_and(|progress| {
             progress.matched() > Index(0)

@@ -91,7 +91,10 @@ impl Shard {
             Input::PeerRefused(peer) => self.replication().on_peer_refused(peer),
             Input::Stored(write) => self.on_stored(write),
             Input::PinsStored => self.peers.on_pins_stored(),
-            Input::PersistStored => self.storage.marker.on_stored(),
+            Input::PersistStored => {
+                self.replication.writes().marker_since = None;
+                self.storage.marker.on_stored();
+            }
             Input::SegmentStored(_) | Input::SegmentRefused(..)
                 if bugs::is_on(Bug::CheckpointBeforeSegmentSync) => {}
             Input::SegmentStored(write) => {

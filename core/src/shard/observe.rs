@@ -13,6 +13,7 @@ use super::input::Shortage;
 use super::status::replica_state;
 use super::{Effects, Shard};
 use crate::archive::ArchivedPart;
+use crate::fitness::Obstacle;
 use crate::frame::code::{ReplicaState, Stage, TimeoutReason};
 use crate::id::{GroupId, Nanos, NodeId};
 use crate::topology::{CATALOG, Topology};
@@ -65,6 +66,8 @@ pub struct Observation {
     pub clock_offset_ms: i64,
     /// Problems that need an operator.
     pub alarms: Vec<String>,
+    /// What is wrong with this node, and the peers that do not answer it.
+    pub obstacles: Vec<Obstacle>,
 }
 
 /// A link to a peer.
@@ -117,7 +120,8 @@ impl Shard {
     }
 
     fn observation(&mut self) -> Observation {
-        let alarms = self.alarms();
+        let (alarms, me) = (self.alarms(), self.cx.config.me);
+        let obstacles = self.replication().obstacles(me);
         let (liveness, groups) = (&self.peers.liveness, &self.replicas.groups);
         let link = |peer: &NodeId| {
             let link = PeerObservation {
@@ -153,6 +157,7 @@ impl Shard {
             corruptions_repaired: repair.damage_healed,
             clock_offset_ms: self.cx.clock_offset(),
             alarms,
+            obstacles: obstacles.chain(liveness.bad_links(self.cx.now)).collect(),
         }
     }
 

@@ -127,6 +127,7 @@ impl Shard {
             self.route_events();
             self.replicas().maybe_put_no_op(slot);
             if self.replicas.groups[slot].has_member_work() {
+                self.replication().hand_over_if_departing(slot);
                 self.replicas().advance_members(slot);
             }
             self.storage().update_loss_flags(slot);
@@ -159,7 +160,8 @@ impl Shard {
 
     fn advance_background(&mut self) {
         let journal = &self.replicas.journal;
-        if let Some((position, sector)) = self.storage.marker.next_write(self.cx.now, journal) {
+        if let Some((position, sector)) = self.storage.marker.next_write(&self.cx, journal) {
+            self.replication.writes().marker_since = Some(self.cx.now);
             self.cx
                 .effects
                 .push(Effect::StorePersist { position, sector });

@@ -9,7 +9,7 @@ const CORE: &[&str] = &[
     "compaction pack router shared",
     "catalog client shard",
     "archive",
-    "clocks",
+    "clocks fitness",
     "raft",
     "gossip lease log topology",
     "frame placement",

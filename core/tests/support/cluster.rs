@@ -31,6 +31,10 @@ pub(crate) struct Cluster {
     pub(crate) control_only: Option<usize>,
     /// A node that opens no connections to its peers.
     pub(crate) inbound_only: Option<usize>,
+    /// Connections that lose everything, as (from, to).
+    pub(crate) cut: BTreeSet<(usize, usize)>,
+    /// A node whose disk completes nothing.
+    pub(crate) hung: Option<usize>,
     /// Open connections, as (from, to).
     links: BTreeSet<(usize, usize)>,
     /// Number of connections that real clients have opened.
@@ -61,6 +65,8 @@ impl Cluster {
             lagging: BTreeSet::new(),
             control_only: None,
             inbound_only: None,
+            cut: BTreeSet::new(),
+            hung: None,
             links: BTreeSet::new(),
             remote_count: 0,
             last_request: (0, 0),
@@ -175,6 +181,7 @@ impl Cluster {
             }
         }
         match self.nodes[node].speed {
+            _ if self.hung == Some(node) => {}
             Some(speed) => speed.run_turn(&mut self.nodes[node]),
             None => (0..self.below(4)).for_each(|_| self.nodes[node].complete(0)),
         }
@@ -190,7 +197,10 @@ impl Cluster {
         for (to, lane, frame) in std::mem::take(&mut self.nodes[node].outbox) {
             let peer = to.0 as usize - 1;
             let is_blocked = self.control_only == Some(peer) && lane != Lane::Control;
-            if self.links.contains(&(node, peer)) && !is_blocked {
+            if self.links.contains(&(node, peer))
+                && !is_blocked
+                && !self.cut.contains(&(node, peer))
+            {
                 self.nodes[peer].inbox.push((connection(node, lane), frame));
             }
         }

@@ -1,17 +1,19 @@
-//! The nodes' free space and certificate expiry. They are asked for on demand, and kept for a short time.
+//! The nodes' free space, certificate expiry and obstacles. They are asked for on demand, and kept for a short time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ringwood_core::catalog::call::Local;
-use ringwood_core::catalog::{Disk, Expiries, Obstacle};
+use ringwood_core::catalog::{Disk, Expiries, Health, Obstacle};
+use ringwood_core::frame::v2::VERSION_6;
 use ringwood_core::id::NodeId;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, timeout};
 
-use super::Control;
+use super::{Control, RETRY_PAUSE};
 use crate::disk::disk_space;
+use crate::event_loop::Caller;
 use crate::gossip::MemberState;
 use crate::threading::lock;
 
@@ -20,50 +22,100 @@ const WAIT_MAX: Duration = Duration::from_millis(300);
 /// The nodes are asked again after this time, or after [`AGE_PER_NODE`] for each if that is longer.
 const AGE_MIN: Duration = Duration::from_secs(1);
 const AGE_PER_NODE: Duration = Duration::from_millis(10);
+/// An answer overrules gossip for this long.
+const ANSWER_TTL: Duration = Duration::from_secs(15);
 /// With less, a disk counts as full, even if no write has failed yet.
 const AVAILABLE_SIZE_MIN: u64 = 1 << 20;
 
 type Vitals = (Option<Disk>, Option<Expiries>);
 
 #[derive(Debug, Default)]
-pub(super) struct Disks {
+struct Answer {
     /// `None` if the node did not answer, or runs release 0.1.1.
-    answers: Arc<Mutex<BTreeMap<NodeId, Option<Vitals>>>>,
+    vitals: Option<Vitals>,
+    obstacles: Vec<Obstacle>,
+    /// When it answered although gossip doubted it, as happens without UDP.
+    cleared_at: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Disks {
+    answers: Arc<Mutex<BTreeMap<NodeId, Answer>>>,
     /// Locked while a request waits for the figures.
     asked_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Control {
-    pub(super) async fn recent_disks(&self) -> BTreeMap<NodeId, Disk> {
-        let vitals = self.recent_vitals().await.into_iter();
-        vitals.filter_map(|(id, it)| Some((id, it.0?))).collect()
+    /// All nodes, divided by whether they seem to run. This asks none.
+    pub(super) fn alive_and_suspect(&self) -> (Vec<NodeId>, Vec<NodeId>) {
+        let (states, answers) = (self.gossip_states(), lock(&self.disks.answers));
+        let is_alive = |node: &NodeId| match answers.get(node) {
+            Some(it) if it.cleared_at.is_some_and(|at| at.elapsed() < ANSWER_TTL) => true,
+            _ => states.get(node).is_none_or(|it| *it == MemberState::Alive),
+        };
+        self.all_nodes().into_iter().partition(is_alive)
+    }
+
+    /// The disks, obstacles and suspects, for a decision that cannot wait for every node.
+    pub(super) async fn recent_health(&self) -> Health {
+        self.recent_vitals().await;
+        self.known_health()
+    }
+
+    pub(super) fn known_health(&self) -> Health {
+        let mut health = Health::default();
+        health.suspect.extend(self.alive_and_suspect().1);
+        let answers = lock(&self.disks.answers);
+        let reports = BTreeSet::from_iter(answers.values().flat_map(|it| &it.obstacles));
+        for (&node, answer) in &*answers {
+            let is_lost = answer.vitals.is_none() && reports.contains(&Obstacle::BrokenLink(node));
+            health.suspect.extend(is_lost.then_some(node));
+            (health.disks).extend(answer.vitals.and_then(|it| Some((node, it.0?))));
+            health.obstacles.insert(node, answer.obstacles.clone());
+        }
+        health
     }
 
     /// Recent figures. This does not wait for nodes that are known to be down.
     pub(super) async fn recent_vitals(&self) -> BTreeMap<NodeId, Vitals> {
         let mut asked_at = self.disks.asked_at.lock().await;
         let (nodes, answers) = (self.all_nodes(), &self.disks.answers);
-        let age_max = AGE_MIN.max(AGE_PER_NODE * nodes.len() as u32);
+        // An obstacle that has passed must not refuse the next command.
+        let is_sound = lock(answers).values().all(|it| it.obstacles.is_empty());
+        let age_min = if is_sound { AGE_MIN } else { RETRY_PAUSE };
+        let age_max = age_min.max(AGE_PER_NODE * nodes.len() as u32);
         if asked_at.is_none_or(|it| it.elapsed() > age_max) {
-            let states = self.gossip_states();
             let members = |node: &NodeId| nodes.binary_search(node).is_ok();
             lock(answers).retain(|node, _| members(node));
-            let (doubtful, expected) = nodes.into_iter().partition(|node| {
-                states.get(node).is_some_and(|it| *it != MemberState::Alive)
-                    || lock(answers).get(node) == Some(&None)
-            });
-            let ask = |nodes| {
-                let answers = Arc::clone(answers);
-                spawn_local(self.ask_each(nodes, Local::Vitals, move |node, answer| {
-                    lock(&answers).insert(node, answer.ok().map(|(_, vitals)| vitals));
-                }))
+            (lock(answers).values_mut()).for_each(|it| it.cleared_at = None);
+            let is_silent =
+                |it: &NodeId| lock(answers).get(it).is_some_and(|it| it.vitals.is_none());
+            let (silent, expected) = nodes.into_iter().partition(is_silent);
+            let ask = |nodes: Vec<NodeId>| {
+                let (known, states) = (Arc::clone(answers), self.gossip_states());
+                let vitals = self.ask_each(nodes.clone(), Local::Vitals, move |node, answer| {
+                    let is_doubted = states
+                        .get(&node)
+                        .is_some_and(|it| *it != MemberState::Alive);
+                    let mut known = lock(&known);
+                    let it = known.entry(node).or_default();
+                    it.vitals = answer.ok().map(|(_, vitals)| vitals);
+                    it.cleared_at = (is_doubted && it.vitals.is_some()).then(Instant::now);
+                });
+                let known = Arc::clone(answers);
+                let obstacles = self.ask_each(nodes, Local::Obstacles, move |node, answer| {
+                    lock(&known).entry(node).or_default().obstacles = answer.unwrap_or_default().1;
+                });
+                spawn_local(async { tokio::join!(vitals, obstacles) })
             };
-            drop(ask(doubtful));
+            drop(ask(silent));
             let _ = timeout(WAIT_MAX, ask(expected)).await;
             *asked_at = Some(Instant::now());
         }
         let answers = lock(answers);
-        let known = answers.iter().filter_map(|(id, it)| Some((*id, (*it)?)));
+        let known = answers
+            .iter()
+            .filter_map(|(id, it)| Some((*id, it.vitals?)));
         known.collect()
     }
 
@@ -71,7 +123,7 @@ impl Control {
         disk_space(&self.setup.dir).map(|(available, size)| Disk::new(available, size))
     }
 
-    pub(super) async fn own_obstacles(&self) -> Vec<Obstacle> {
+    pub(super) async fn own_obstacles(&self, caller: Caller) -> BTreeSet<Obstacle> {
         let shards = self.setup.shards.observations().await;
         let is_disk_full = shards.iter().any(|it| it.state.is_disk_full)
             || self
@@ -83,6 +135,9 @@ impl Control {
             is_journal_full.then_some(Obstacle::JournalFull),
             (self.publish_error.borrow().clone()).map(Obstacle::NotApplying),
         ];
-        obstacles.into_iter().flatten().collect()
+        // Release 0.1.4 knows only those.
+        let shards = (shards.into_iter()).filter(|_| caller.greeting.version >= VERSION_6);
+        let others = shards.flat_map(|it| it.state.obstacles);
+        obstacles.into_iter().flatten().chain(others).collect()
     }
 }

@@ -167,7 +167,8 @@ impl Control {
         let is_write = request.as_write().is_some();
         let answer = match request {
             Request::Overview => {
-                let mut overview = self.overview().await;
+                let (mut overview, healing) = tokio::join!(self.overview(), self.healing());
+                overview.healing = healing;
                 self.catalog().policy().redact(&principal, &mut overview);
                 encode(&overview)
             }
@@ -204,8 +205,10 @@ impl Control {
                 if change != Change::Upgrade {
                     self.catch_up().await?;
                 }
+                Box::pin(self.check_archive(&change, true)).await?;
                 encode(&self.plan(&change).await?)
             }
+            Request::CheckRight(..) => encode(&()),
             Request::Stamp => encode(&self.catalog().stamp(clock::now())),
             Request::Apply {
                 id,
@@ -284,7 +287,7 @@ impl Control {
             Local::Disk => return Ok(encode(&self.own_disk())),
             Local::Vitals => return Ok(encode(&(self.own_disk(), self.setup.security.expiries()))),
             Local::Sizes => return Ok(encode(&self.own_sizes().await)),
-            Local::Obstacles => return Ok(encode(&self.own_obstacles().await)),
+            Local::Obstacles => return Ok(encode(&self.own_obstacles(caller).await)),
             Local::Elections => return Ok(encode(&self.setup.shards.elections().await)),
             Local::Timings => return Ok(encode(&self.setup.shards.timings().await)),
             Local::Snapshot => {
@@ -333,6 +336,7 @@ impl Control {
             Local::FindObject(location, path, size) => {
                 return Ok(encode(&self.archive.find(location, path, size).await));
             }
+            Local::Healing => return Ok(encode(&*lock(&self.shared.healing))),
             Local::RunAge => return Ok(encode(&self.archive.run_age())),
             Local::Import(request) => {
                 let (reply, answer) = oneshot::channel();
@@ -368,7 +372,9 @@ impl Control {
         let dates = log.and_then(|it| self.shared.clocks.dates(&it.voters));
         overview.time = dates.map(|it| it.latest / 1000);
         overview.earliest_time = dates.map(|it| it.earliest / 1000);
+        let health = self.known_health();
         for member in &mut overview.members {
+            member.unfit = catalog.unfitness(member.id, &health);
             (member.disk, member.certificates) =
                 vitals.get(&member.id).copied().unwrap_or_default();
         }

@@ -10,7 +10,6 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::Control;
-use crate::gossip::MemberState;
 
 /// How long a request waits for a node that leads a log.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -18,8 +17,8 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 impl Control {
     /// Each log's size on its leader, or else on its largest replica that answers.
     pub(super) async fn log_sizes(&self) -> BTreeMap<String, LogSize> {
-        let (mut nodes, states) = (self.all_nodes(), self.gossip_states());
-        nodes.retain(|it| !matches!(states.get(it), Some(MemberState::Dead | MemberState::Left)));
+        self.recent_vitals().await;
+        let (nodes, _) = self.alive_and_suspect();
         let topology = self.published();
         let logs = topology.logs.range(GroupId(1)..);
         let mut awaited =

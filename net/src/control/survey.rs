@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use ringwood_core::catalog::call::{CallError, Local, Request};
-use ringwood_core::catalog::{Change, Check, Disk, Expiries, Health, Operation};
+use ringwood_core::catalog::{Change, Check, Disk, Expiries, Health, Obstacle, Operation};
 use ringwood_core::id::{ClusterId, GroupId, Index, NodeId};
 use ringwood_core::topology::{KAFKA_GROUPS_LOG, ReplicaSummary, are_foreign};
 use tokio::task::JoinSet;
@@ -15,7 +15,6 @@ use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::client::channel::{Channel, ForeignNode};
 use crate::client::reply::{AnyReply, Decoder, Reply};
 use crate::event_loop::Elections;
-use crate::gossip::MemberState;
 use crate::security::Tls;
 
 /// Nodes that are asked at a time.
@@ -29,6 +28,8 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// For each node, the address that worked and its answer.
 type Answers<T> = BTreeMap<NodeId, io::Result<(String, T)>>;
+
+type Obstacles = BTreeMap<NodeId, Vec<Obstacle>>;
 
 /// Tries all addresses at once. Only an answer from the expected node counts.
 async fn ask(
@@ -88,13 +89,6 @@ impl Control {
             self.setup.identity.cluster,
             self.catalog().topology().identity,
         )
-    }
-
-    /// All nodes, divided by what gossip says of them.
-    pub(super) fn alive_and_suspect(&self) -> (Vec<NodeId>, Vec<NodeId>) {
-        let states = self.gossip_states();
-        let is_alive = |node: &NodeId| states.get(node).is_none_or(|it| *it == MemberState::Alive);
-        self.all_nodes().into_iter().partition(is_alive)
     }
 
     pub(super) fn all_nodes(&self) -> Vec<NodeId> {
@@ -170,6 +164,13 @@ impl Control {
         self.ask_all(nodes, Local::Replicas).await
     }
 
+    /// Asks the nodes for their replicas and their obstacles.
+    async fn survey(&self, nodes: Vec<NodeId>) -> (Answers<Vec<ReplicaSummary>>, Obstacles) {
+        let obstacles = self.ask_all(nodes.clone(), Local::Obstacles);
+        let (replicas, obstacles) = tokio::join!(self.replicas(nodes), obstacles);
+        (replicas, successes(obstacles).collect())
+    }
+
     pub(super) async fn elections(&self, nodes: Vec<NodeId>) -> Elections {
         successes(self.ask_all(nodes, Local::Elections).await).collect()
     }
@@ -177,10 +178,7 @@ impl Control {
     /// Adds the copies in progress to a running operation, and what it waits for.
     pub(super) async fn add_progress(&self, operation: &mut Operation) {
         let (copies, nodes) = (self.catalog().copies(), self.catalog().moving_holders());
-        let (answers, obstacles) = tokio::join!(
-            self.replicas(Vec::from_iter(nodes.clone())),
-            self.ask_all(Vec::from_iter(nodes.clone()), Local::Obstacles)
-        );
+        let (answers, obstacles) = self.survey(Vec::from_iter(nodes.clone())).await;
         let catalog = self.catalog();
         for (node, groups) in copies {
             match answers.get(&node) {
@@ -194,23 +192,19 @@ impl Control {
         }
         // Moves that began meanwhile may involve nodes that were not asked.
         if catalog.moving_holders().is_subset(&nodes) {
-            operation.waits = catalog.waits(&Health {
-                obstacles: successes(obstacles).collect(),
-                ..health_of(&answers)
-            });
+            operation.waits = catalog.waits(&health_of(&answers, obstacles));
         }
     }
 
     /// The free space, if a plan for this change uses it.
     async fn disks_for(&self, change: Option<&Change>) -> BTreeMap<NodeId, Disk> {
         match change {
-            Some(Change::CreateLogs(..) | Change::CreateTopic(..) | Change::CreateAssigned(..)) => {
-                self.recent_disks().await
-            }
             Some(
                 Change::AlterLogs(..)
                 | Change::AlterTopic(..)
                 | Change::Reassign(_)
+                | Change::MoveReplica(..)
+                | Change::Several(_)
                 | Change::AddMembers(_)
                 | Change::RemoveMembers(_)
                 | Change::ReplaceMember { .. }
@@ -252,12 +246,10 @@ impl Control {
             Some(change) if change.revokes_certificate() => return self.certificates().await,
             Some(Change::DeleteLogs(names)) if names.iter().any(|it| it == KAFKA_GROUPS_LOG) => {}
             // These cannot break a quorum, and programs make them often.
-            Some(
-                Change::CreateLogs(..)
-                | Change::CreateTopic(..)
-                | Change::CreateAssigned(..)
-                | Change::DeleteLogs(_),
-            ) => nodes.clear(),
+            Some(Change::CreateLogs(..) | Change::CreateTopic(..) | Change::CreateAssigned(..)) => {
+                return self.recent_health().await;
+            }
+            Some(Change::DeleteLogs(_)) => nodes.clear(),
             Some(change) if change.is_about_access() => nodes.clear(),
             Some(Change::Register { name, address, .. }) => {
                 let catalog = self.catalog();
@@ -271,7 +263,8 @@ impl Control {
             }
             _ => {}
         }
-        let (mut answers, disks) = tokio::join!(self.replicas(nodes), self.disks_for(change));
+        let ((mut answers, obstacles), disks) =
+            tokio::join!(self.survey(nodes), self.disks_for(change));
         if let Some(Change::SetAddress { node, address }) = change {
             let found = self.catalog().find_node(node);
             if let Ok(node) = found {
@@ -288,7 +281,7 @@ impl Control {
         }
         // A node's own answer counts for more than gossip.
         suspect.retain(|node| !answers.contains_key(node));
-        let mut health = health_of(&answers);
+        let mut health = health_of(&answers, obstacles);
         health.suspect.extend(suspect);
         Health { disks, ..health }
     }
@@ -300,25 +293,21 @@ impl Control {
         let asking =
             self.ask_each::<Vec<ReplicaSummary>, _>(alive, Local::Replicas, |node, answer| {
                 match answer {
-                    Ok((_, replicas)) => {
-                        let unfit = replicas.iter().filter(|it| !it.is_healthy);
-                        health.unfit.extend(unfit.map(|it| (it.group, node)));
-                        health
-                            .suspect
-                            .extend(replicas.iter().any(|it| it.stalls).then_some(node));
-                    }
+                    Ok((_, replicas)) => health.observe_faults(node, &replicas),
                     Err(_) => health.suspect.extend([node]),
                 }
             });
         let _ = timeout(PROBE_TIMEOUT, asking).await;
     }
 
-    /// A replica counts once it has reached what was committed when the check began, unless its disk stalls.
+    /// A replica counts once it has reached what was committed when the check began. Obstacles get as long to pass.
     pub(super) async fn check_stop(&self, names: &[String]) -> Result<(), CallError> {
         // Without a catalog quorum, no replica is added or removed.
         let _ = self.catch_up().await;
-        let mut answers = self.replicas(self.all_nodes()).await;
-        self.catalog().check_stop(names, health_of(&answers))?;
+        let (mut answers, mut obstacles) = self.survey(self.all_nodes()).await;
+        let mut at_best = health_of(&answers, Obstacles::new());
+        at_best.obstacles.clear();
+        self.catalog().check_stop(names, at_best)?;
         let mut commits: BTreeMap<GroupId, Index> = BTreeMap::new();
         for replica in answers
             .values()
@@ -335,12 +324,11 @@ impl Control {
                 .flatten()
                 .flat_map(|(_, replicas)| replicas)
             {
-                replica.is_healthy &= !replica.stalls
-                    && commits
-                        .get(&replica.group)
-                        .is_none_or(|commit| replica.commit >= *commit);
+                replica.is_healthy &= commits
+                    .get(&replica.group)
+                    .is_none_or(|commit| replica.commit >= *commit);
             }
-            let mut health = health_of(&answers);
+            let mut health = health_of(&answers, obstacles.clone());
             // A node that lags in the catalog has not even created some of its replicas.
             for (group, log) in &self.catalog().topology().logs {
                 let lacks = |node: &&NodeId| matches!(answers.get(node), Some(Ok((_, held))) if held.binary_search_by_key(group, |it| it.group).is_err());
@@ -358,7 +346,9 @@ impl Control {
                 .filter(|(_, answer)| answer.is_ok())
                 .map(|(node, _)| *node)
                 .collect();
-            answers.extend(self.replicas(up).await);
+            let later = self.survey(up).await;
+            answers.extend(later.0);
+            obstacles.extend(later.1);
         }
     }
 }
@@ -368,8 +358,9 @@ fn successes<T>(answers: Answers<T>) -> impl Iterator<Item = (NodeId, T)> {
     answers.filter_map(|(node, answer)| Some((node, answer.ok()?.1)))
 }
 
-fn health_of(answers: &Answers<Vec<ReplicaSummary>>) -> Health {
+fn health_of(answers: &Answers<Vec<ReplicaSummary>>, obstacles: Obstacles) -> Health {
     let mut health = Health::default();
+    health.obstacles.extend(obstacles);
     for (node, answer) in answers {
         match answer {
             Ok((_, replicas)) => health.observe(*node, replicas),

@@ -9,7 +9,7 @@ use ringwood_net::Node;
 use ringwood_net::client::Client;
 use ringwood_net::gossip::MemberState;
 use ringwood_testing::{
-    HANG_TIMEOUT, Nodes, Served, command, current, eventually, exits, feed, json, next_line,
+    Fleet, HANG_TIMEOUT, Nodes, Served, command, current, eventually, exits, feed, json, next_line,
     runtime, stderr, tempdir, unused_address,
 };
 use serde_json::Value;
@@ -160,6 +160,24 @@ fn status_explains_broken_gossip_and_stays_healthy() {
     });
     await_healthy_with(&nodes, "n1 gossip: no UDP reply from n2");
     nodes.run(current(), "append a", "one\n");
+}
+
+#[test]
+fn a_node_that_has_lost_udp_gets_its_share_of_new_logs() {
+    let mut fleet = Fleet::start(3, "--logs a");
+    eventually("gossip works", || fleet.members("gossip") == ["alive"; 3]);
+    fleet.kill("n3");
+    let _squatter = UdpSocket::bind(&fleet.addresses["n3"]).unwrap();
+    eventually("n3 is dead", || fleet.members("gossip")[2] == "dead");
+    fleet.serve("n3", "");
+    fleet.await_health();
+    // n3 itself would not doubt anybody.
+    let _unasked = fleet.running.remove("n3");
+    let mut topics = (0..).map(|it| format!("topic create t{it} -p 3 -r 1"));
+    eventually("n3 gets a partition", || {
+        fleet.run(&topics.next().unwrap());
+        fleet.members("replicas")[2] != 1
+    });
 }
 
 #[test]

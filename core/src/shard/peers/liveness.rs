@@ -10,6 +10,7 @@ use self::loss::{Fastest, Losses};
 use self::outages::{BackOff, OUTAGE_MAX, Outage};
 use self::timeouts::{Pace, SetTimeouts};
 use super::REFUSAL_TTL;
+use crate::fitness::{FAULT_AFTER, Obstacle};
 use crate::frame::code::TimeoutReason;
 use crate::id::{Nanos, NodeId};
 use crate::raft::Timeouts;
@@ -217,10 +218,17 @@ impl Liveness {
         link.stable_since.filter(|_| self.is_heard(now, peer))
     }
 
-    pub(crate) fn has_timely_disk(&self, peer: NodeId) -> bool {
-        let link = self.links.get(&peer);
-        link.and_then(|link| link.write_span)
-            .is_some_and(|span| span < WRITE_TIME_MAX)
+    /// The peers that do not answer heartbeats. Only an answer shows that both directions work.
+    pub(crate) fn bad_links(&self, now: Nanos) -> impl Iterator<Item = Obstacle> {
+        let links = self.links.iter();
+        links.filter_map(move |(&peer, link)| match self.stable_since(now, peer) {
+            _ if now.since(link.last_echo.0) >= FAULT_AFTER => Some(Obstacle::BrokenLink(peer)),
+            since => since.is_none().then_some(Obstacle::SilentLink(peer)),
+        })
+    }
+
+    pub(crate) fn write_span(&self, peer: NodeId) -> Option<Nanos> {
+        self.links.get(&peer)?.write_span
     }
 
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
@@ -229,7 +237,7 @@ impl Liveness {
 
     /// Whether a peer is live and its recent writes were much faster than `age`.
     pub(crate) fn has_faster_disk(&self, now: Nanos, peer: NodeId, age: Nanos) -> bool {
-        let span = self.links.get(&peer).and_then(|link| link.write_span);
+        let span = self.write_span(peer);
         let enough = span.and_then(|span| span.0.checked_mul(STALL_FACTOR));
         enough.is_some_and(|enough| enough <= age.0) && self.is_heard(now, peer)
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::wire::decode_member_report;
 use super::{Group, RaftEvent, Replicas};
+use crate::fitness::may_lead;
 use crate::frame::v2::MemberReport;
 use crate::id::{GroupId, Index, NodeId};
 use crate::log::Entry;
@@ -161,13 +162,7 @@ impl Replicas<'_> {
     pub(crate) fn nominate(&mut self, slot: Slot) {
         let group = &self.replicas.groups[slot];
         let mut willing = group.log().founders.clone();
-        willing.retain(|node| {
-            self.cx
-                .topology
-                .nodes
-                .get(node)
-                .is_some_and(|it| !it.avoids_leading)
-        });
+        willing.retain(|node| may_lead(&self.cx.topology, *node));
         // Fibonacci hashing spreads evenly even if placement gives these nodes every third log.
         let fraction = u64::from(group.id().0.wrapping_mul(0x9e37_79b9));
         let drawn = willing.get(((fraction * willing.len() as u64) >> 32) as usize);

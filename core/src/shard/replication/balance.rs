@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::fitness::may_lead;
 use crate::id::{GroupId, Nanos, NodeId, ShardId, Term};
 use crate::topology::{CATALOG, Topology};
 
@@ -365,13 +366,6 @@ impl Balancer {
         targets.sort_by_key(|(_, to, _)| count(*to));
         targets
     }
-}
-
-pub(super) fn may_lead(topology: &Topology, node: NodeId) -> bool {
-    topology
-        .nodes
-        .get(&node)
-        .is_some_and(|node| !node.avoids_leading)
 }
 
 fn leader_counts<'a>(logs: impl Iterator<Item = &'a LogView<'a>>) -> BTreeMap<NodeId, usize> {

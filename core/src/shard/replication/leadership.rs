@@ -2,7 +2,8 @@
 //! the archive or whose certificate has expired, on request, and at shutdown.
 
 use super::Replication;
-use super::balance::{LAG_SIZE_MAX, LogView, may_lead};
+use super::balance::{Balancer, LogView};
+use crate::fitness::{Duty, Obstacle, may_lead};
 use crate::frame::Lane;
 use crate::frame::client::{ArchivedTransfer, TransferReply};
 use crate::frame::code::TransferOutcome;
@@ -10,7 +11,11 @@ use crate::frame::v2::{self, KeepLeader};
 use crate::id::{ConnectionId, GroupId, NodeId};
 use crate::raft::TransferRefusal;
 use crate::shard::common::Slot;
-use crate::shard::replicas::Fullness;
+
+/// Whether a leader with this obstacle replicates well, but fails some of its clients.
+fn affects_clients(obstacle: Obstacle) -> bool {
+    matches!(obstacle, Obstacle::CertificateExpired | Obstacle::NoArchive)
+}
 
 impl Replication<'_> {
     /// Needs no timer: a leader has a turn for every heartbeat.
@@ -39,6 +44,9 @@ impl Replication<'_> {
         {
             return;
         }
+        // The plan borrows the rest of this component.
+        let spare = Balancer::new(now, self.cx.config.me, self.cx.config.shard);
+        let mut balancer = std::mem::replace(&mut self.replication.balancer, spare);
         let logs = || {
             self.replicas.groups.iter().map(|group| LogView {
                 group: group.id(),
@@ -52,45 +60,36 @@ impl Replication<'_> {
             })
         };
         let slots = self.replicas.groups.slots();
-        let is_cut_off = |node| self.cx.topology.is_cut_off(node);
-        let has_expired = |node| self.peers.has_expired_certificate(now, node);
-        let is_tiered = |at: usize| self.replicas.groups[slots[at]].log().tiering.has_been_on();
-        // A node that is unfit for a log leads that log only if no fit node can take it.
-        let is_unfit = |at, node| has_expired(node) || is_cut_off(node) && is_tiered(at);
         let can_take = |at: usize, peer| {
-            let slot = slots[at];
-            let group = &self.replicas.groups[slot];
-            let is_current = group.raft().progress(peer).is_some_and(|progress| {
-                let (matched, tail) = (progress.matched(), group.tail());
-                !progress.is_catching_up()
-                    && tail.term_at(matched) == Some(group.raft().term())
-                    && tail.size_between(matched, tail.last_index()) <= LAG_SIZE_MAX
-            });
-            // Without a writable quorum no leader is better than another, so only a drain moves it.
-            let has_fit_disk = match self.replicas.is_full(peer) {
-                true => is_drained && !self.replicas.has_writable_quorum(group),
-                false if is_full && !is_drained => self.replicas.has_writable_quorum(group),
-                false if is_leaving && !is_drained && !self.replicas.has_faster_majority(group) => {
-                    false
-                }
-                false => self.peers.liveness.has_timely_disk(peer),
+            let (slot, group) = (slots[at], &self.replicas.groups[slots[at]]);
+            // Without a writable or faster quorum no leader is better than another, so only a drain moves it.
+            let helps = match is_full {
+                _ if is_drained || !is_leaving => true,
+                true => self.replicas.has_writable_quorum(group),
+                false => self.replicas.has_faster_majority(group),
             };
-            is_current
-                && has_fit_disk
-                && (is_leaving || !is_unfit(at, peer))
-                && !self.repair.agreement(slot).differs(peer)
+            let is_fit = |it| self.is_caught_up(slot, it) && self.can_lead(slot, it).is_ok();
+            let is_acceptable = match self.can_lead(slot, peer) {
+                Ok(()) => true,
+                Err(_) if !is_leaving || self.successor(slot, is_fit).is_some() => false,
+                Err(Obstacle::DiskFull) => is_drained && !self.replicas.has_writable_quorum(group),
+                Err(Obstacle::DiskSlow) => is_full && !is_drained,
+                Err(it) => affects_clients(it),
+            };
+            helps && is_acceptable && self.is_caught_up(slot, peer)
         };
         let epoch = self.replicas.quiescence.change_count;
         let (me, mut handed_over) = (self.cx.config.me, Vec::new());
-        if (is_cut_off(me) || has_expired(me)) && !is_leaving {
-            let can_take = |at, peer| is_unfit(at, me) && can_take(at, peer);
-            handed_over = (self.replication.balancer).plan_drain(now, logs(), can_take);
+        if self.judge(me, Duty::LeadTiered).is_err_and(affects_clients) && !is_leaving {
+            let can_take = |at, peer| can_take(at, peer) && self.can_lead(slots[at], me).is_err();
+            handed_over = balancer.plan_drain(now, logs(), can_take);
         }
         let moves = match is_leaving {
             false if !handed_over.is_empty() => handed_over,
-            false => self.replication.balancer.plan(now, epoch, logs(), can_take),
-            true => self.replication.balancer.plan_drain(now, logs(), can_take),
+            false => balancer.plan(now, epoch, logs(), can_take),
+            true => balancer.plan_drain(now, logs(), can_take),
         };
+        self.replication.balancer = balancer;
         for (at, to) in moves {
             // The next round sees a refused transfer as one that timed out.
             self.replicas().try_transfer(slots[at], to);
@@ -119,10 +118,10 @@ impl Replication<'_> {
         }
     }
 
-    /// Hands each log led here to its most up-to-date live peer, for a shutdown.
+    /// Hands each log led here to its successor, for a shutdown.
     pub(crate) fn hand_over_all(&mut self) {
         for slot in self.replicas.groups.slots() {
-            if let Some(to) = self.live_successor(slot) {
+            if let Some(to) = self.successor(slot, |_| true) {
                 self.replicas().try_transfer(slot, to);
             }
         }
@@ -132,7 +131,7 @@ impl Replication<'_> {
     pub(crate) fn retarget_all(&mut self) {
         for slot in self.replicas.groups.slots() {
             if self.replicas.groups[slot].is_transferring()
-                && let Some(to) = self.live_successor(slot)
+                && let Some(to) = self.successor(slot, |_| true)
             {
                 self.replicas()
                     .notify_raft(slot, |raft, out| raft.retarget(to, out));
@@ -140,12 +139,12 @@ impl Replication<'_> {
         }
     }
 
-    fn live_successor(&self, slot: Slot) -> Option<NodeId> {
-        let group = &self.replicas.groups[slot];
-        let is_heard = |peer| self.peers.liveness.is_heard(self.cx.now, peer);
-        // If a full peer is needed to commit, it is as good as any.
-        let avoids_full = !self.replicas.needs_full_peer(group, Fullness::Disk);
-        group.successor(|peer| is_heard(peer) && !(avoids_full && self.replicas.is_full(peer)))
+    /// Hands over a log that is moving off this node. Raft would choose by progress alone.
+    pub(crate) fn hand_over_if_departing(&mut self, slot: Slot) {
+        let raft = self.replicas.groups[slot].raft();
+        if let Some(to) = self.successor(slot, |it| raft.must_hand_over() && raft.is_live(it)) {
+            self.replicas().try_transfer(slot, to);
+        }
     }
 
     pub(crate) fn on_transfer(&mut self, connection: ConnectionId, body: &ArchivedTransfer) {

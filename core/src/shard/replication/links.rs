@@ -1,7 +1,6 @@
 //! Leadership on bad links: probes, challenges to an idle leader, and handover after packet loss.
 
 use super::Replication;
-use super::balance::may_lead;
 use crate::frame::Lane;
 use crate::frame::v2::{self, Probe};
 use crate::id::{GroupId, Nanos, NodeId};
@@ -90,8 +89,6 @@ impl Replication<'_> {
             })
             && members
                 .is_quorum(|node| members.is_other(node) && liveness.reports_clean(now, peer, node))
-            && may_lead(&self.cx.topology, peer)
-            && !self.replicas.is_full(peer)
     }
 
     fn leave_lossy_links(&mut self) {
@@ -107,10 +104,9 @@ impl Replication<'_> {
             return;
         }
         for slot in self.replicas.groups.slots() {
-            let group = &self.replicas.groups[slot];
-            let Some(to) =
-                group.successor(|peer| self.has_better_links(group.raft().membership(), peer))
-            else {
+            let members = self.replicas.groups[slot].raft().membership();
+            let helps = |it| self.has_better_links(members, it) && self.can_lead(slot, it).is_ok();
+            let Some(to) = self.successor(slot, helps) else {
                 continue;
             };
             self.replication.balancer.move_count += u64::from(since.is_none());

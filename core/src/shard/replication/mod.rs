@@ -13,6 +13,7 @@ mod refer;
 mod send;
 mod space_queue;
 mod stall;
+mod successor;
 mod takeover;
 
 pub(super) use balance::Balancer;
@@ -81,7 +82,7 @@ impl ReplicationState {
     }
 
     pub(super) fn has_stalled_disk(&self, now: Nanos) -> bool {
-        self.stall.alarm(now).is_some()
+        self.stall.obstacle(now).is_some()
     }
 
     /// The timings of journal writes.

@@ -12,6 +12,7 @@
 use std::collections::VecDeque;
 
 use super::Replication;
+use crate::fitness::{FAULT_AFTER, Obstacle};
 use crate::id::{Index, Nanos};
 use crate::log::journal::WriteId;
 use crate::shard::Effect;
@@ -31,6 +32,8 @@ const ALARM_AFTER: Nanos = Nanos::from_millis(1_000);
 pub(crate) struct Writes {
     /// With their submission times, oldest first.
     in_flight: VecDeque<(WriteId, Nanos)>,
+    /// When the durable-LSN marker's write in flight began. An idle shard has no other.
+    pub(crate) marker_since: Option<Nanos>,
     /// The slowest write of this window and of the previous one.
     current: Nanos,
     previous: Nanos,
@@ -41,6 +44,7 @@ impl Writes {
     fn new(now: Nanos) -> Self {
         Self {
             in_flight: VecDeque::new(),
+            marker_since: None,
             current: Nanos(0),
             previous: Nanos(0),
             rotate_at: now.after(WINDOW),
@@ -78,9 +82,14 @@ impl Writes {
             .map_or(Nanos(0), |(_, submitted_at)| now.since(submitted_at))
     }
 
+    /// The same, including the marker's write.
+    fn wait(&self, now: Nanos) -> Nanos {
+        (self.age(now)).max(now.since(self.marker_since.unwrap_or(now)))
+    }
+
     /// The slowest recent write, including those in flight.
     pub(super) fn span(&self, now: Nanos) -> Nanos {
-        self.current.max(self.previous).max(self.age(now))
+        self.current.max(self.previous).max(self.wait(now))
     }
 }
 
@@ -111,12 +120,16 @@ impl Stall {
         declared.is_some() && declared == self.writes.oldest().map(|(write, _)| write)
     }
 
-    pub(super) fn alarm(&self, now: Nanos) -> Option<String> {
-        let age = self.writes.age(now);
-        if age < ALARM_AFTER && !self.is_declared() {
-            return None;
+    pub(super) fn obstacle(&self, now: Nanos) -> Option<Obstacle> {
+        match self.writes.wait(now) {
+            wait if wait >= FAULT_AFTER => Some(Obstacle::DiskHung),
+            wait => (wait >= ALARM_AFTER || self.is_declared()).then_some(Obstacle::DiskSlow),
         }
-        let millis = age.0 / 1_000_000;
+    }
+
+    pub(super) fn alarm(&self, now: Nanos) -> Option<String> {
+        self.obstacle(now)?;
+        let millis = self.writes.wait(now).0 / 1_000_000;
         let led = match self.is_declared() {
             true => "; leadership was handed over",
             false => "",
@@ -189,7 +202,7 @@ impl Replication<'_> {
             .extend(self.replication.stall.alarm(now).map(Effect::Notice));
         for slot in slots {
             let has_faster_disk = |peer| self.peers.liveness.has_faster_disk(now, peer, age);
-            if let Some(to) = self.replicas.groups[slot].successor(has_faster_disk) {
+            if let Some(to) = self.successor(slot, has_faster_disk) {
                 self.replicas().try_transfer(slot, to);
             }
         }

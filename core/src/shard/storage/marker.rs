@@ -1,4 +1,5 @@
-//! Writes the durable-LSN marker (the persist record) when the journal is idle, and at shutdown.
+//! Writes the durable-LSN marker (the persist record) when the journal is idle, and at shutdown. An idle shard
+//! repeats the write, to notice a disk that hangs.
 
 use bytes::{BufMut, Bytes};
 
@@ -8,9 +9,12 @@ use crate::limits::SECTOR_SIZE;
 use crate::log::Journal;
 use crate::log::arena::Arenas;
 use crate::log::persist::PersistRecord;
+use crate::shard::common::Context;
 
 /// Under load the next flush records the durable LSN, so the marker waits for a pause this long.
 const IDLE_AFTER: Nanos = Nanos::from_millis(10);
+/// The first shard repeats it at this interval. All others together write half as often.
+const REPEAT_INTERVAL: Nanos = Nanos::from_millis(4_000);
 
 #[derive(Debug)]
 pub(crate) struct DurableMarker {
@@ -62,9 +66,17 @@ impl DurableMarker {
     }
 
     /// The byte position and content of the next write, if one is due.
-    pub(crate) fn next_write(&mut self, now: Nanos, journal: &Journal) -> Option<(u64, Bytes)> {
-        let due = self.deadline()?;
-        if now < due && self.is_settled() || !self.memory.make_room(SECTOR_SIZE) {
+    pub(crate) fn next_write(&mut self, cx: &Context, journal: &Journal) -> Option<(u64, Bytes)> {
+        let factor = (2 * cx.topology.shard_count * u16::from(cx.config.shard.0 > 0)).max(1);
+        let is_due = match self.deadline() {
+            Some(due) => cx.now >= due || !self.is_settled(),
+            None if self.writing.or(self.wanted).is_some() || journal.durable() != self.stored => {
+                false
+            }
+            // Needs no timer: there is a turn for every heartbeat.
+            None => cx.now.since(self.quiet_since).0 >= REPEAT_INTERVAL.0 * u64::from(factor),
+        };
+        if !is_due || !self.memory.make_room(SECTOR_SIZE) {
             return None;
         }
         let mut record = journal.persist_record();
@@ -77,7 +89,7 @@ impl DurableMarker {
         }
         let bytes = record.encode(self.node_tag);
         self.memory.current().put_slice(&bytes);
-        self.writing = Some(self.durable);
+        (self.writing, self.quiet_since) = (Some(self.durable), cx.now);
         let position = (1 - self.sector) * SECTOR_SIZE;
         Some((position as u64, self.memory.cut().freeze()))
     }

@@ -15,6 +15,7 @@ mod forged_blocks;
 mod fragments;
 mod full_disk;
 mod granularity;
+mod half_broken;
 mod journal_fixture;
 mod journal_repair;
 mod journal_sharing;

@@ -72,6 +72,9 @@ pub struct Node {
     pub reachable: bool,
     /// Its state in the catalog.
     pub state: Option<MemberState>,
+    /// The duties that it cannot do now, each with the reason.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub unfit: BTreeMap<String, String>,
     pub shards: Option<u16>,
     /// Free space on the file system of its data directory.
     pub disk_available_bytes: Option<Wide>,

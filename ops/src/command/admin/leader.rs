@@ -53,7 +53,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             flags,
         } => {
             let node = node.or(to).expect("clap requires one");
-            connect::require_log(&client, &log)?;
+            connect::require_log(&client, &log).await?;
             let leader = check_target(&survey(&client).await, &log, &node)?;
             plan.summary = format!("make {node} the leader of {log}");
             plan.steps = Vec::from_iter(
@@ -101,17 +101,15 @@ async fn survey(client: &Client) -> Survey {
     connect::survey_with(client, client.overview().await.ok().as_ref()).await
 }
 
-fn may_lead(survey: &Survey, name: &str) -> bool {
-    let mut nodes = survey
-        .nodes
-        .iter()
-        .filter(|node| node.name == name && node.reachable);
-    nodes.any(|node| {
-        !matches!(
-            node.state,
-            Some(MemberState::Drained | MemberState::Leaving)
-        )
-    })
+/// Why a node cannot lead. A slow disk may have recovered since the report.
+fn obstacle(survey: &Survey, name: &str) -> Option<String> {
+    let is_willing = |state| !matches!(state, Some(MemberState::Drained | MemberState::Leaving));
+    let mut nodes = survey.nodes.iter().filter(|it| it.name == name);
+    let Some(node) = nodes.find(|it| it.reachable && is_willing(it.state)) else {
+        return Some(format!("{name} is down, drained or leaving"));
+    };
+    let reason = node.unfit.get("lead").filter(|it| *it != "disk_slow")?;
+    Some(format!("{name} cannot lead: {}", reason.replace('_', " ")))
 }
 
 /// Returns the present leader.
@@ -130,11 +128,8 @@ fn check_target(survey: &Survey, name: &str, node: &str) -> Result<String, Failu
                 .fix(format!("use one of {}", voters.join(", "))),
         );
     }
-    if !may_lead(survey, node) {
-        return Err(
-            Failure::new(Exit::Refused, format!("{node} is down, drained or leaving"))
-                .fix("see 'ringwood member list'"),
-        );
+    if let Some(reason) = obstacle(survey, node) {
+        return Err(Failure::new(Exit::Refused, reason).fix("see 'ringwood status'"));
     }
     log.leader
         .clone()
@@ -156,7 +151,7 @@ fn excess(survey: &Survey) -> usize {
     let excesses = sets.iter().map(|((_, voters), led)| {
         let eligible = voters
             .iter()
-            .filter(|name| may_lead(survey, name))
+            .filter(|name| obstacle(survey, name).is_none())
             .count()
             .max(1);
         let share = led.values().sum::<usize>().div_ceil(eligible);

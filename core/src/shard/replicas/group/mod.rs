@@ -16,7 +16,7 @@ use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Offset, ProducerId, Term};
 use crate::log::producers::Producers;
 use crate::log::trims::Trims;
 use crate::log::{Doubt, Entry, Tail};
-use crate::raft::{Progress, ProposeRefusal, Raft};
+use crate::raft::{ProposeRefusal, Raft};
 use crate::topology::Log;
 
 #[derive(Debug)]
@@ -266,14 +266,6 @@ impl Group {
         let mut entries = self.tail().entries();
         let is_missing = self.floor.has_stale_blocks();
         is_missing || entries.any(|(index, entry)| index > covered && entry.place.is_lost())
-    }
-
-    /// The most up-to-date eligible peer, if this node leads.
-    pub(crate) fn successor(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
-        let peers = self.raft.membership().others();
-        let peers = peers.filter(|peer| self.raft.voters().contains(peer));
-        let eligible = peers.filter(|peer| self.raft.is_leader() && is_eligible(*peer));
-        eligible.max_by_key(|peer| self.raft.progress(*peer).map(Progress::matched))
     }
 
     pub(crate) fn is_transferring(&self) -> bool {

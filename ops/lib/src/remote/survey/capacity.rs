@@ -66,6 +66,7 @@ impl Capacity {
             ..Self::default()
         };
         if let Some(overview) = overview {
+            capacity.warnings.extend_from_slice(&overview.healing);
             capacity.add_disks(overview);
             capacity.add_logs(overview);
             capacity.add_racks(overview);
@@ -93,6 +94,10 @@ impl Capacity {
 
     fn add_disks(&mut self, overview: &Overview) {
         for member in &overview.members {
+            if let Some(reason) = member.unfit.get("vote") {
+                let (name, reason) = (&member.name, reason.replace('_', " "));
+                (self.warnings).push(format!("{name} does not count toward a majority: {reason}"));
+            }
             let Some(disk) = member.disk else { continue };
             if disk.is_nearly_full() {
                 self.warnings.push(format!(

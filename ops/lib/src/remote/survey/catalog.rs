@@ -15,6 +15,7 @@ impl Survey {
         for node in &mut self.nodes {
             let member = members.get(&node.id.0);
             node.state = member.map(|it| it.state);
+            node.unfit = member.map(|it| it.unfit.clone()).unwrap_or_default();
             let disk = member.and_then(|it| it.disk).filter(|_| node.reachable);
             node.disk_available_bytes = disk.map(|it| Wide(it.available));
             node.disk_size_bytes = disk.map(|it| Wide(it.size));

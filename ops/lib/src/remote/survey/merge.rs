@@ -57,6 +57,7 @@ fn node(answer: &Answer, index: &Index<'_>) -> Node {
         disk_size_bytes: None,
         state: None,
         gossip: gossip::NodeGossip::default(),
+        unfit: <_>::default(),
         disconnected: status
             .iter()
             .flat_map(|status| &status.peers)

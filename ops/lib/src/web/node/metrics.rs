@@ -15,6 +15,7 @@ use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
 use prometheus_client::metrics::MetricType::{Counter, Gauge};
 use prometheus_client::registry::Registry;
 use ringwood_core::catalog::Expiries;
+use ringwood_core::fitness;
 use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
 use ringwood_core::gossip::State;
 use ringwood_core::id::Nanos;
@@ -51,6 +52,7 @@ pub(super) struct Scrape {
     pub(super) last_backup: u64,
     pub(super) rack_risks: Arc<Vec<(String, String)>>,
     pub(super) repair_count: u64,
+    pub(super) healing_wait_count: usize,
     pub(super) lacks_revocations: bool,
     pub(super) revoked_count: usize,
     pub(super) kafka: Option<Arc<Counters>>,
@@ -107,6 +109,10 @@ impl Scrape {
         let is_ready = readiness::obstacles(self.id, &self.node).is_empty();
         out.gauge("ready", "Whether /readyz succeeds.", u64::from(is_ready))?;
         out.gauge("alarms", "Alarms that 'ringwood status' lists, over all shards.", self.sum(|it| it.alarms.len() as u64))?;
+        let own = self.shards().flat_map(|it| &it.obstacles).filter(|it| it.peer().is_none()).cloned();
+        let own = Vec::from_iter(own.chain(fitness::recorded(&self.node.shards[0].state.topology, self.id)));
+        let unfit = fitness::DUTIES.map(|(name, duty)| (name, u64::from(fitness::judge(duty, own.clone()).is_err())));
+        out.gauges("unfit", "Whether the node cannot do this, apart from its links.", "duty", unfit)?;
         let offsets = self.node.shards.iter().map(|it| it.state.clock_offset_ms / 1000);
         let offset = offsets.max_by_key(|it| it.abs()).unwrap_or(0);
         out.gauge("clock_offset_seconds", "How far the clock is ahead of most peers'; negative if it is behind.", offset)?;
@@ -183,6 +189,7 @@ impl Scrape {
         let risks = self.rack_risks.iter().take(RISK_COUNT_MAX).map(|(log, rack)| ([log.clone(), rack.clone()], 1));
         out.table(Gauge, "log_rack_risk", "1 for the first of them, with that rack.", ["log", "rack"], &Vec::from_iter(risks))?;
         out.counter("automatic_changes", "Rebuilds, repairs and cancellations that this node has started by itself.", self.repair_count)?;
+        out.gauge("healing_waits", "The things that healing waits for, if this node leads the catalog.", self.healing_wait_count)?;
         out.gauge("catalog_revision", "The catalog revision that the node has applied.", topology.revision)?;
         if let Some(has_leader) = self.shards().find_map(|it| it.catalog_has_leader) {
             out.gauge("catalog_has_leader", "Whether the node's catalog replica knows a leader.", u64::from(has_leader))?;
@@ -347,6 +354,7 @@ impl Scrape {
         out.counter("kafka_stalled_offsets", "Connections that were closed because a transaction's offsets did not arrive.", count)?;
         out.counter("kafka_added_partitions", "Partitions that the listener has added to transactions for Produce requests.", kafka.added_partitions.load(Ordering::Relaxed))?;
         out.counter("kafka_relayed_requests", "Requests that were passed to a coordinator whose node lacks their listener.", kafka.relayed.load(Ordering::Relaxed))?;
+        out.gauge("kafka_cut_off", "1 while the listener answers no request, because its node reaches no majority.", u64::from(kafka.is_cut_off.load(Ordering::Relaxed)))?;
         out.gauge("kafka_coordinator", "1 while this node coordinates groups and transactions.", kafka.is_coordinator.load(Ordering::Relaxed))?;
         out.counter("kafka_coordinator_takeovers", "Times that this node has become the coordinator.", kafka.takeovers.load(Ordering::Relaxed))?;
         out.counters("kafka_coordinator_read_bytes", "Records of __kafka_groups that were read before a takeover, and during one.", "phase", [
@@ -452,6 +460,7 @@ mod tests {
             corruptions_repaired: 0,
             clock_offset_ms: 0,
             alarms: Vec::new(),
+            obstacles: Vec::new(),
         };
         let mut scrape = Scrape {
             certificates: Some(Expiries::new((0, 1), [(0, 1)])),
@@ -493,6 +502,7 @@ mod tests {
             last_backup: 0,
             rack_risks: Arc::new(vec![Default::default(); 10_000]),
             repair_count: 0,
+            healing_wait_count: 0,
             lacks_revocations: false,
         };
         let requests = &scrape.kafka.as_ref().unwrap().requests;
