@@ -51,6 +51,13 @@ fn a_leader_whose_clock_is_outside_the_certificates_validity_keeps_serving() {
     });
     fleet.feed("append first", "1\n");
     assert_eq!(fleet.run("read first"), "1\n");
+    // Kafka's epochs follow the dates of catalog entries.
+    let at_n3 = format!("--endpoints {}", fleet.addresses["n3"]);
+    fleet.change(&format!("cluster set --heal-after 7h {at_n3}"));
+    let day_ago = ringwood_net::clock::date().0 - 86_400;
+    fleet.await_overview("the entry has the peers' date", |it| {
+        it.operations.iter().map(|it| it.started_at).min() > Some(day_ago)
+    });
 }
 
 #[test]

@@ -59,10 +59,10 @@ fn end_of(restores: &[RestorePoint], current: i32, epoch: i32) -> Option<(i32, u
     Some((known, if count == 0 && known != epoch { 0 } else { end }))
 }
 
-/// Whether the record before `offset`, which was read in this epoch, is known to have been cut off.
-pub(crate) fn is_lost(log: &Log, epoch: i32, offset: i64) -> bool {
-    let is_settled = !log.is_forced && log.restoring.is_none();
-    is_settled && (cuts(log).iter()).any(|it| it.epoch > epoch && it.offset.cast_signed() < offset)
+/// Where a reader of this epoch has to go back to, if that is known and below its offset.
+pub(crate) fn cut_below(log: &Log, epoch: i32, offset: i64) -> Option<i64> {
+    let end = end_of(&cuts(log), i32::MAX, epoch)?.1.cast_signed();
+    (!log.is_forced && log.restoring.is_none() && end < offset).then_some(end)
 }
 
 impl Cluster {

@@ -200,8 +200,11 @@ async fn write(client: &Client, token: u64, name: &str, edit: &Edit) -> Result<(
             error => EditError::Append(error),
         })?;
     let mut groups = store::load(client).await.map_err(EditError::Read)?;
-    // A client does not know the cluster's epoch. This one is below that of any later recovery.
-    let restore_epoch = RestorePoint::epoch_at(ringwood_net::clock::date());
+    // It must be below the epoch of any later recovery. Only administrators can read the catalog.
+    let restore_epoch = match client.catalog().await {
+        Ok(it) => (it.topology().logs.values()).fold(0, |max, it| it.record_epoch().max(max)),
+        Err(_) => RestorePoint::epoch_at(ringwood_net::clock::date()),
+    };
     apply(client, &mut groups, name, edit, restore_epoch)?;
     let mut records = Vec::new();
     while !groups.backlog.is_empty() {

@@ -1,7 +1,6 @@
 //! OffsetCommit, OffsetFetch and OffsetDelete.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -17,11 +16,10 @@ use kafka_protocol::messages::offset_fetch_response::{
 };
 use kafka_protocol::messages::{OffsetCommitResponse, OffsetDeleteResponse, OffsetFetchResponse};
 use ringwood_core::id::GroupId;
-use ringwood_core::topology::Log;
 use tokio::time::timeout;
 
 use super::owner;
-use crate::cluster::epochs::is_lost;
+use crate::cluster::epochs::cut_below;
 use crate::coordinator::Coordinator;
 use crate::coordinator::offsets::{Committed, Offsets, Partition};
 use crate::coordinator::table::Groups;
@@ -86,14 +84,14 @@ impl Coordinator {
         })
     }
 
-    /// Removes the offsets of records that a deletion of the topic, a restore or a recovery has taken away, and
-    /// returns their partitions. Their leader epoch shows that, or else the partitions that their member holds.
-    pub(in crate::coordinator) fn take_outdated(
+    /// Moves offsets back to where a deletion of the topic, a restore or a recovery has taken their records away, and
+    /// counts them. Their leader epoch shows that, or else the partitions that their member holds.
+    pub(in crate::coordinator) fn rewind_outdated(
         &self,
         groups: &Groups,
         caller: &Caller,
         commits: &mut BTreeMap<Partition, Committed>,
-    ) -> BTreeSet<Partition> {
+    ) -> usize {
         let topology = self.cluster.topology();
         let member = (groups.by_name.get(&caller.group)).and_then(|it| {
             it.membership
@@ -102,15 +100,15 @@ impl Coordinator {
                 .members
                 .get(&caller.member)
         });
-        let outdated = commits.extract_if(.., |partition, it| {
-            let log = topology.logs.get(&it.log);
+        let outdated = commits.iter_mut().filter_map(|(partition, it)| {
+            let log = topology.logs.get(&it.log)?;
             // Go clients send epoch 0 for none.
             if let Some(epoch) = it.leader_epoch.filter(|it| *it > 0) {
                 // A cut whose offset is not known yet applies to it later.
                 it.restore_epoch = it.restore_epoch.min(epoch);
-                return log.is_some_and(|log| is_lost(log, epoch, it.offset));
-            } else if log.is_none_or(|it| it.first_epoch == 0) || it.offset <= 0 {
-                return false;
+                return cut_below(log, epoch, it.offset).map(|cut| it.offset = cut);
+            } else if log.first_epoch == 0 || it.offset <= 0 {
+                return None;
             }
             let topic = self.cluster.client().log_id(&log_name(&partition.topic, 0));
             let held = || {
@@ -119,9 +117,10 @@ impl Coordinator {
                     .flat_map(|it| it.owned())
                     .filter(|it| it.1 == partition.index)
             };
-            held().all(|it| Some(it.0) != topic) && held().any(|it| topology.is_deleted(it.0))
+            (held().all(|it| Some(it.0) != topic) && held().any(|it| topology.is_deleted(it.0)))
+                .then(|| it.offset = 0)
         });
-        outdated.map(|it| it.0).collect()
+        outdated.count()
     }
 
     /// Passes the valid offsets to `commit`, and returns a result for each partition.
@@ -156,26 +155,20 @@ impl Coordinator {
     }
 
     /// Epoch 0 may mean none. But after a cut, an offset beyond the log's end shows that it is a real epoch.
-    async fn take_beyond_end(
-        &self,
-        commits: &mut BTreeMap<Partition, Committed>,
-    ) -> BTreeSet<Partition> {
-        let (topology, client) = (self.cluster.topology(), self.cluster.client());
-        let checks = commits.iter().filter_map(|(partition, it)| {
-            let is_doubtful =
-                |log: &&Arc<Log>| it.leader_epoch == Some(0) && is_lost(log, 0, it.offset);
-            let log = topology.logs.get(&it.log).filter(is_doubtful)?;
+    async fn rewind_beyond_end(&self, commits: &mut BTreeMap<Partition, Committed>) {
+        let (topology, client) = (&self.cluster.topology(), self.cluster.client());
+        let doubtful = commits.values_mut().filter(|it| it.leader_epoch == Some(0));
+        let checks = doubtful.filter_map(|it| {
+            let log = topology.logs.get(&it.log)?;
+            let cut = cut_below(log, 0, it.offset)?;
             Some(async move {
-                let end = timeout(END_TIMEOUT, client.end_offset(&log.name))
-                    .await
-                    .ok()?
-                    .ok()?;
-                (end.cast_signed() < it.offset).then(|| partition.clone())
+                let end = timeout(END_TIMEOUT, client.end_offset(&log.name)).await;
+                if matches!(end, Ok(Ok(end)) if end.cast_signed() < it.offset) {
+                    it.offset = cut;
+                }
             })
         });
-        let beyond = BTreeSet::from_iter(join_all(checks).await.into_iter().flatten());
-        commits.retain(|it, _| !beyond.contains(it));
-        beyond
+        join_all(checks).await;
     }
 
     pub(super) async fn commit_offsets(
@@ -185,11 +178,11 @@ impl Coordinator {
         caller: &Caller,
         topics: ByPartition<Commit>,
     ) -> OffsetCommitResponse {
-        let mut outdated = BTreeSet::new();
+        // An outdated commit succeeds, because Java's `commitSync` throws after any error, at once or at its timeout.
         let commit = async |mut commits| {
-            outdated = self.take_beyond_end(&mut commits).await;
+            self.rewind_beyond_end(&mut commits).await;
             let commit = |it: &mut Groups| {
-                outdated.extend(self.take_outdated(it, caller, &mut commits));
+                self.rewind_outdated(it, caller, &mut commits);
                 it.commit(&owner(user), caller, commits, Instant::now())
             };
             match self.with(commit).await {
@@ -202,11 +195,7 @@ impl Coordinator {
         let authorized = user.check_group(Operation::Read, &caller.group);
         let results = self.commit_with(user, authorized, topics, commit).await;
         let topics = results.into_iter().map(|(name, results)| {
-            let partitions = results.into_iter().map(|(index, mut result)| {
-                if outdated.contains(&Partition::new(&name, index)) {
-                    // Clients neither retry after this code, nor leave their group.
-                    result = result.and(Err(Code::OffsetOutOfRange));
-                }
+            let partitions = results.into_iter().map(|(index, result)| {
                 OffsetCommitResponsePartition::default()
                     .with_partition_index(index)
                     .with_error_code(code(&result))

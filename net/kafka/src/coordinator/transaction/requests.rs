@@ -222,7 +222,7 @@ impl Coordinator {
                     it.add_to_transaction(sender, None, &BTreeSet::new(), self.now())?;
                 }
                 let mut commits = BTreeMap::clone(&commits);
-                if !self.take_outdated(it, caller, &mut commits).is_empty() {
+                if self.rewind_outdated(it, caller, &mut commits) > 0 {
                     // After this code, a producer aborts and can continue.
                     return Err(Code::IllegalGeneration);
                 }

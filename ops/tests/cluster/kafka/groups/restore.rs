@@ -58,10 +58,16 @@ fn end_of(raw: &mut Raw, version: i16, epoch: i32) -> (i32, i64) {
     (it.leader_epoch, it.end_offset)
 }
 
+#[track_caller]
+fn assert_rewound(member: &mut Member, version: i16, offset: i64, stored: i64) {
+    member.commit(version, "t", offset).unwrap();
+    assert_eq!(member.offsets(), [format!("t={stored}")]);
+}
+
 /// The epoch must not be returned, because it ended before the offset.
 fn assert_commit_with_epoch_0_counts(member: &mut Member, offset: i64) {
     member.leader_epoch = 0;
-    assert_eq!(member.commit(8, "t", 99), Err(Code::OffsetOutOfRange));
+    assert_rewound(member, 8, 99, offset - 1);
     member.commit(8, "t", offset).unwrap();
     let all = OffsetFetchRequest::default().with_group_id(text(member.group));
     let it = &member.raw.call(7, &all.with_topics(None)).topics[0].partitions[0];
@@ -92,8 +98,8 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
     leader_epoch(&brokers);
     assert_eq!(read(&mut raw, 0), Err(Code::FencedLeaderEpoch));
     assert_eq!(end_of(&mut raw, 4, 0), (0, 2));
-    assert_eq!(member.commit(8, "t", 3), Err(Code::OffsetOutOfRange));
-    assert_eq!(member.commit(8, "t", 2), Ok(()));
+    // This epoch may be that of another topic with the same name.
+    assert_rewound(&mut member, 8, 2, 0);
     assert_commit_with_epoch_0_counts(&mut member, 3);
 
     let address = unused_address();
@@ -204,7 +210,7 @@ fn a_recreated_topic_does_not_inherit_elections_while_a_node_is_silent() {
 }
 
 #[test]
-fn consumers_of_a_deleted_topic_start_again_and_their_commits_are_refused() {
+fn consumers_of_a_deleted_topic_start_again_and_their_commits_skip_nothing() {
     let brokers = Brokers::start(1, "");
     let mut raw = brokers.connect("n1");
     raw.create("t", 1, 1, &[]);
@@ -218,11 +224,10 @@ fn consumers_of_a_deleted_topic_start_again_and_their_commits_are_refused() {
         assert_eq!(read(&mut raw, old), Err(Code::FencedLeaderEpoch));
         assert_eq!(end_of(&mut raw, 4, old), (0, 0));
     }
-    assert_eq!(alone.commit(8, "t", 1), Err(Code::OffsetOutOfRange));
+    assert_rewound(&mut alone, 8, 1, 0);
     assert_commit_with_epoch_0_counts(&mut alone, 1);
     // Version 5 has no epoch.
-    assert_eq!(member.commit(5, "t", 1), Err(Code::OffsetOutOfRange));
-    assert_eq!(member.offsets(), [""; 0]);
+    assert_rewound(&mut member, 5, 1, 0);
 
     let end = begin(&brokers.addresses["n1"], "id");
     let mut commit = TxnOffsetCommitRequest::default().with_group_id(text("h"));
