@@ -24,10 +24,10 @@ use ringwood_core::catalog::Catalog;
 #[doc(inline)]
 pub use ringwood_core::catalog::access::UserView;
 use ringwood_core::catalog::access::acl::Acl;
-use ringwood_core::catalog::access::{QuotaRule, UserReply};
+use ringwood_core::catalog::access::{QuotaRule, Resource, Right, UserReply};
 #[doc(inline)]
 pub use ringwood_core::catalog::call::Accepted;
-use ringwood_core::catalog::call::{Local, Request};
+use ringwood_core::catalog::call::{Local, NO_QUORUM, Request};
 #[doc(inline)]
 pub use ringwood_core::catalog::{
     Change, Check, Disk, LogOptions, LogView, MemberState, MemberView, Operation, OperationState,
@@ -56,7 +56,12 @@ impl Client {
     /// The members, logs and operations. Without a catalog quorum, this returns what one node knows
     /// and sets [`Overview::problem`].
     pub async fn overview(&self) -> Result<Overview, CatalogError> {
-        self.query(Request::Overview).await
+        let overview: Overview = self.query(Request::Overview).await?;
+        let lacks_quorum = overview.problem.as_deref() == Some(NO_QUORUM);
+        if lacks_quorum && self.shared().calls.find_majority().await {
+            return self.query(Request::Overview).await;
+        }
+        Ok(overview)
     }
 
     /// Like [`overview`](Self::overview), with each [`LogView::size`] that is known.
@@ -219,13 +224,23 @@ impl Client {
     pub async fn plan(&self, change: &Change) -> Result<Plan, CatalogError> {
         self.check_level(change).await?;
         let request = Request::Plan(Some(change.clone().with_settings(<_>::default())));
-        let mut plan: Plan = self.query(request).await?;
+        let is_slow = (change.parts().iter()).any(|it| matches!(it, Change::SetArchive(..)));
+        let time = if is_slow { CHANGE_TIME } else { QUERY_TIME };
+        let mut plan: Plan = self.shared().calls.call(request, time).await?;
         if let Change::DeleteLogs(names) = change {
             let sizes = self.log_sizes().await.unwrap_or_default();
             let sized = |name: &String| (name.clone(), sizes.get(name).copied());
             plan.log_sizes = BTreeSet::from_iter(names).into_iter().map(sized).collect();
         }
         Ok(plan)
+    }
+
+    /// The refusal of a node that finds the user without this right.
+    #[doc(hidden)]
+    pub async fn denial(&self, right: Right, on: Resource, name: &str) -> Option<CatalogError> {
+        let request = Request::CheckRight(right, on, name.into());
+        let error = self.query::<()>(request).await.err();
+        error.filter(|it| matches!(it, CatalogError::Refused(it) if it.check == Check::Denied))
     }
 
     /// A plan with only the failures that the cluster tolerates now.

@@ -1,7 +1,7 @@
 //! Client settings and their defaults.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringwood_core::client::{ADDRESS_COUNT_MAX, Client as Core, Config, Identity};
 use ringwood_core::id::{Epoch, NodeId, ProducerId};
@@ -12,7 +12,7 @@ use super::dial::check_address;
 use super::driver::{Driver, unknown_cluster};
 use super::polling::Polling;
 use super::queue::Shared;
-use super::{Client, ConnectError, nanos};
+use super::{Client, ConnectError, LinkFault, nanos};
 use crate::clock;
 use crate::security::Tls;
 use crate::security::freshness::Freshness;
@@ -196,11 +196,25 @@ impl ClientBuilder {
     /// a second for the others, unless the answers disagree. The client [runs](super#runtime) on the current runtime.
     ///
     /// # Errors
-    /// See [`ConnectError`]. Returns as soon as each endpoint has failed once.
+    /// See [`ConnectError`]. Returns as soon as each endpoint has failed once, unless one is only slow: that
+    /// is tried again until the request timeout.
     ///
     /// # Panics
     /// Outside a tokio runtime with I/O and time enabled.
     pub async fn connect(self) -> Result<Client, ConnectError> {
+        let (start, mut result) = (Instant::now(), self.clone().connect_once().await);
+        while let Err(ConnectError::Unreachable { faults }) = &result
+            && faults.iter().any(|it| it.1 == LinkFault::Silent)
+            && !faults.iter().any(|it| it.1.is_denied())
+            && let Some(left) = self.request_timeout.checked_sub(start.elapsed())
+            && let Ok(next) = tokio::time::timeout(left, self.clone().connect_once()).await
+        {
+            result = next;
+        }
+        result
+    }
+
+    async fn connect_once(self) -> Result<Client, ConnectError> {
         if self.endpoints.is_empty() {
             return Err(ConnectError::NoEndpoint);
         }

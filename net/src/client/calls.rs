@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::caller::{Caller, Failure, Fault, Next};
@@ -250,6 +250,22 @@ impl Calls {
                 },
             }
         }
+    }
+
+    /// Sends further requests to a node that reaches the catalog's majority, if one soon says so.
+    pub(super) async fn find_majority(&self) -> bool {
+        let addresses = lock(&self.nodes).addresses.to_vec();
+        let asks = Vec::from_iter(addresses.into_iter().map(|address| {
+            Box::pin(async move {
+                let channel = self.channel(&address, false).await.map_err(drop)?;
+                let revision = channel
+                    .call::<u64>(&Request::Revision)
+                    .await
+                    .map_err(drop)?;
+                revision.map(|_| self.prefer(&address)).map_err(drop)
+            })
+        }));
+        !asks.is_empty() && matches!(timeout(CONNECT_TIMEOUT, select_ok(asks)).await, Ok(Ok(_)))
     }
 
     /// Sends a request about one node to that node, once.

@@ -1,6 +1,6 @@
 //! The nodes' status replies, merged into typed values.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ringwood_core::frame::client::{GroupStatus, ReplicaStatus, Status};
@@ -31,6 +31,9 @@ pub struct NodeStatus {
     pub address: String,
     /// Why it did not answer.
     pub fault: Option<LinkFault>,
+    /// A node that answered gets its heartbeats.
+    #[doc(hidden)]
+    pub is_heard: bool,
     /// Its election timeout, if it answered.
     pub election_timeout: Option<Duration>,
     /// Problems that need an operator.
@@ -163,11 +166,14 @@ impl Client {
         let statuses = reports
             .iter()
             .filter_map(|report| report.result.as_deref().ok());
+        let peers = statuses.clone().flat_map(|it| &it.peers);
+        let heard = BTreeSet::from_iter(peers.filter(|it| it.connected == 1).map(|it| it.node));
         let mut logs = LogReports::by_group(statuses);
         let nodes = reports.iter().filter_map(|report| {
             let alarms = report.result.iter().flat_map(|status| &status.alarms);
             Some(NodeStatus {
                 id: report.node?,
+                is_heard: heard.contains(&report.node?.0),
                 alarms: alarms
                     .map(|alarm| String::from_utf8_lossy(alarm).into_owned())
                     .collect(),

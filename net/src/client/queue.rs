@@ -302,7 +302,9 @@ pub(super) struct Shared {
     settings: Mutex<BTreeMap<NodeId, Settings>>,
     room: Room,
     /// Hashes of the names that had no log at an append, until a flush reports that. A short hash bounds the set.
-    missed: Mutex<BTreeSet<u32>>,
+    missed: Mutex<BTreeMap<u32, AppendError>>,
+    /// With `stops_on_failure`, those names in full. Their logs take no record.
+    stopped: Mutex<HashMap<String, AppendError>>,
     stops_on_failure: bool,
 }
 
@@ -325,6 +327,7 @@ impl Shared {
             settings: Mutex::default(),
             cluster: RwLock::new(Arc::new(cluster)),
             missed: Mutex::default(),
+            stopped: Mutex::default(),
             room: Room::new(queue_bytes),
             stops_on_failure,
         }
@@ -440,26 +443,36 @@ impl Shared {
 
     /// The queue for an append.
     pub(super) fn log_to_append(&self, name: &str) -> Option<Arc<LogQueue>> {
-        let queue = self.log(name);
-        if queue.is_none() {
-            lock(&self.missed).insert(short_hash(name));
-        }
-        queue
+        self.log_or_fail(name, NotCommittedReason::UnknownLog).ok()
+    }
+
+    /// If the name is unknown, this records a failed append.
+    pub(super) fn log_or_fail(
+        &self,
+        name: &str,
+        reason: NotCommittedReason,
+    ) -> Result<Arc<LogQueue>, AppendError> {
+        let logs = self.logs.read().unwrap_or_else(PoisonError::into_inner);
+        logs.get(name).cloned().ok_or_else(|| {
+            let error = AppendError::NotCommitted(reason);
+            lock(&self.missed).entry(short_hash(name)).or_insert(error);
+            if self.stops_on_failure {
+                lock(&self.stopped).entry(name.into()).or_insert(error);
+            }
+            error
+        })
     }
 
     pub(super) async fn flush(&self, name: &str) -> Result<(), AppendError> {
         let unknown = AppendError::NotCommitted(NotCommittedReason::UnknownLog);
-        let was_missed = || lock(&self.missed).remove(&short_hash(name));
-        let queue = &self
-            .log(name)
-            .ok_or(unknown)
-            .inspect_err(|_| _ = was_missed())?;
+        let missed = || lock(&self.missed).remove(&short_hash(name));
+        let queue = &self.log(name).ok_or_else(|| missed().unwrap_or(unknown))?;
         let last = lock(&queue.batches).last_number;
         loop {
             let settled = {
                 let mut batches = lock(&queue.batches);
                 if batches.unsettled.front().is_none_or(|it| *it > last) {
-                    let failure = was_missed().then_some(unknown).or(batches.failure.take());
+                    let failure = missed().or(batches.failure.take());
                     return failure.map_or(Ok(()), Err);
                 }
                 batches.is_watched = true;
@@ -567,7 +580,9 @@ impl Shared {
         });
         for log in &cluster.logs {
             if !logs.contains_key(&log.name) {
-                logs.insert(log.name.clone(), Arc::new(LogQueue::new(log.group)));
+                let queue = LogQueue::new(log.group);
+                lock(&queue.batches).stopped_by = lock(&self.stopped).get(&log.name).copied();
+                logs.insert(log.name.clone(), Arc::new(queue));
             }
         }
         drop(logs);

@@ -147,7 +147,11 @@ async fn a_node_is_supervised_and_a_majority_with_lost_disks_founds_no_cluster()
 
     let emptied = [start("1", "d"), start("2", "e")];
     let client = emptied[0].client_builder().connect().await.unwrap();
-    assert!(client.log("jobs").end_offset().await.is_err());
+    let (jobs, unknown) = (client.log("jobs"), client.log("unknown"));
+    let (mut tail, wait) = (unknown.tail(0), Duration::from_secs(9));
+    let tail = timeout(wait, tail.next());
+    let (end, read, tail) = tokio::join!(jobs.end_offset(), unknown.read(..), tail);
+    assert!(end.is_err() && read.unwrap_err().is_retryable() && tail.is_err());
     let _survivor = start("0", "a");
     for node in emptied {
         let ended = timeout(HANG_TIMEOUT, node.stopped()).await.unwrap();

@@ -68,6 +68,9 @@ async fn records_keep_their_fields_and_order_and_are_read_by_range() {
     let trimmed = FetchError::Trimmed { first_offset: 599 };
     assert_eq!(offsets(&log, 0..).await, Err(trimmed));
     assert_eq!(log.tail(0).next().await, Err(trimmed));
+    let mut overtaken = log.read(..).await.unwrap();
+    assert_eq!(log.trim(log.append("all").await.unwrap()).await, Ok(601));
+    assert_eq!(overtaken.next().await.unwrap().unwrap().offset, 601);
 }
 
 #[tokio::test]
@@ -134,8 +137,14 @@ async fn an_error_says_whether_the_record_may_be_stored() {
     assert_eq!(stale, AppendError::StaleToken { current: 2 });
     assert!(!stale.may_be_stored() && !unknown_log.may_be_stored());
 
-    // A reader gives up on a cluster that is gone.
     let builder = Client::builder().endpoints(cluster.endpoints());
+    let strict = builder.clone().stop_on_failure().connect().await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(strict.log("late").append("x").await, Err(unknown_log));
+        strict.log("late").create_if_missing().await.unwrap();
+    }
+
+    // A reader gives up on a cluster that is gone.
     let builder = builder.request_timeout(Duration::from_secs(2));
     let log = builder.connect().await.unwrap().log("a");
     let mut reader = log.read(..).await.unwrap();

@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal;
 
+use ringwood_core::catalog::access::{Resource, Right};
 use ringwood_core::limits::{LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX};
 use ringwood_net::client::{AppendError, FetchError};
 use ringwood_ops::cli::exit::{Exit, Failure};
@@ -16,7 +17,7 @@ use ringwood_ops::transfer::append::options::Options;
 use ringwood_ops::transfer::append::{Ending, Source, append, record_size_max, tally};
 use ringwood_ops::transfer::failure::{append_failure, source_failure};
 
-use super::unasked::{Unasked, print_steps};
+use super::unasked::{Unasked, print_steps, require};
 
 /// Append each line of stdin as a record
 ///
@@ -112,13 +113,14 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         client = connect::open_for_append(global) => client?,
         _ = stop.requested() => return Ok(Exit::Interrupted),
     };
-    connect::require_log(&client, &args.log)?;
+    connect::require_log(&client, &args.log).await?;
     if args.size > RECORD_SIZE_MAX as u64
         && let Some(size_max) = record_size_max(&client, &args.log).await
     {
         args.check_size(size_max)?;
     }
     if args.flags.dry_run {
+        require(&client, Right::Append, Resource::Log, &args.log).await?;
         let what = args.count.map_or("each line of the input".into(), |it| {
             format!("{} records", it - args.skip)
         });

@@ -41,7 +41,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         flags: Unasked { dry_run, .. },
     } = args;
     let client = connect::open(global).await?;
-    connect::require_log(&client, &log)?;
+    connect::require_log(&client, &log).await?;
     let fault = |error| append_failure(&format!("cannot fence {log}"), error);
     // Token 0 changes nothing, and reads the current one.
     let raised = token.filter(|_| !dry_run);

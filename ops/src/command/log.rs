@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ringwood_core::catalog::access::{Resource, Right};
 use ringwood_core::topology::KAFKA_GROUPS_LOG;
 use ringwood_net::client::admin::{Change, Check};
 use ringwood_net::client::{CatalogError, FetchError};
@@ -16,7 +17,7 @@ use serde::Serialize;
 use super::accept_loss;
 use super::admin::consequences::Extent;
 use super::admin::{logs, replica};
-use super::unasked::Unasked;
+use super::unasked::{Unasked, require};
 
 /// How long a trim waits to learn what it deletes. It must also work on a log that cannot be read.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -95,7 +96,7 @@ async fn trim(
     global: &Global,
 ) -> Result<Exit, Failure> {
     let client = connect::open(global).await?;
-    connect::require_log(&client, &log)?;
+    connect::require_log(&client, &log).await?;
     // A trim does not need the catalog, so no other failure stops it.
     if log == KAFKA_GROUPS_LOG
         && let Err(CatalogError::Refused(it)) =
@@ -110,6 +111,7 @@ async fn trim(
         None => format!("all records of {log} below offset {before}"),
     };
     let (start, first, text) = if dry_run {
+        require(&client, Right::Admin, Resource::Log, &log).await?;
         let start = client.start_offset(&log).await.map_err(fault)?;
         let end_offset = client.end_offset(&log).await.map_err(fault)?;
         if before > end_offset {

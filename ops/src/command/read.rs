@@ -50,7 +50,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let mut printer = Printer::new(global.output, args.raw)?;
     let client = connect::open_for_read(global, args.lease).await?;
-    connect::require_log(&client, &args.log)?;
+    connect::require_log(&client, &args.log).await?;
     let start = args.selection.start().unwrap_or(Start::Oldest);
     let mut cursor = Cursor::open(&client, &args.log, start, args.selection.uncommitted).await?;
     if matches!(start, Start::Time(_)) && cursor.start == Start::End {

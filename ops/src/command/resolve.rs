@@ -29,7 +29,7 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(Args { log, receipt }: Args, global: &Global) -> Result<Exit, Failure> {
     let client = connect::open(global).await?;
-    connect::require_log(&client, &log)?;
+    connect::require_log(&client, &log).await?;
     let resolution = client
         .resolve(&log, receipt)
         .await

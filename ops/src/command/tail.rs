@@ -44,7 +44,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let mut printer = Printer::new(global.output, args.raw)?;
     let client = connect::open(global).await?;
-    connect::require_log(&client, &args.log)?;
+    connect::require_log(&client, &args.log).await?;
     let start = args.selection.start().unwrap_or(Start::End);
     let mut cursor = Cursor::open(&client, &args.log, start, args.selection.uncommitted).await?;
     let mut quota = args.selection.quota();

@@ -30,6 +30,7 @@ use std::task::{Context, Poll};
 
 pub use self::read::{Reader, Tail};
 pub use self::record::Record;
+use super::NotCommittedReason::{NotLeader, UnknownLog};
 use super::admin::{Check, LogOptions};
 use super::queue::LogQueue;
 use super::{
@@ -130,12 +131,10 @@ impl Log {
     /// ```
     pub async fn enqueue(&self, record: impl Into<Record>) -> PendingAppend {
         let mut messages = [Message::from(record.into())];
-        let mut queue = self.queue();
-        if queue.is_none() {
-            self.discover().await;
-            queue = self.client.shared().log_to_append(&self.name);
-        }
-        let first = self.client.enqueue_in(queue, &mut messages).await;
+        let first = match self.find_queue().await {
+            Ok(queue) => self.client.enqueue_in(Some(queue), &mut messages).await,
+            Err(error) => Pending::refused(error),
+        };
         PendingAppend(PendingBatch { first, count: 1 })
     }
 
@@ -150,12 +149,10 @@ impl Log {
 
     /// Like [`enqueue`](Self::enqueue), for a batch.
     pub async fn enqueue_batch(&self, batch: Batch) -> PendingAppend {
-        let mut queue = self.queue();
-        if queue.is_none() {
-            self.discover().await;
-            queue = self.client.shared().log_to_append(&self.name);
-        }
-        PendingAppend(self.client.enqueue_batch_in(queue, batch).await)
+        PendingAppend(match self.find_queue().await.map_err(Pending::refused) {
+            Ok(queue) => self.client.enqueue_batch_in(Some(queue), batch).await,
+            Err(first) => PendingBatch { first, count: 1 },
+        })
     }
 
     /// Waits until every record that the client has queued for this log has its outcome. Cancel safe.
@@ -164,7 +161,7 @@ impl Log {
     /// The first failure of the client's appends to this log since the previous flush. Only one flush reports it,
     /// so tasks that share a log should await their own appends. A log that is created again starts afresh.
     pub async fn flush(&self) -> Result<(), AppendError> {
-        self.discover().await;
+        (self.discover().await).or(Err(AppendError::NotCommitted(NotLeader)))?;
         self.client.shared().flush(&self.name).await
     }
 
@@ -174,7 +171,7 @@ impl Log {
     /// # Errors
     /// [`AppendError::StaleToken`] if the log's token is higher. The call can be repeated after any error.
     pub async fn fence(&self, token: u64) -> Result<Self, AppendError> {
-        self.discover().await;
+        (self.discover().await).or(Err(AppendError::NotCommitted(NotLeader)))?;
         self.client.fence(&self.name, token).await?;
         Ok(self.client.with_token(token).log(&self.name))
     }
@@ -183,6 +180,14 @@ impl Log {
     #[doc(hidden)]
     pub async fn enqueue_message(&self, message: Message) -> Pending {
         self.client.enqueue_in(self.queue(), &mut [message]).await
+    }
+
+    async fn find_queue(&self) -> Result<Arc<LogQueue>, AppendError> {
+        if let Some(queue) = self.queue() {
+            return Ok(queue);
+        }
+        let reason = self.discover().await.map_or(NotLeader, |()| UnknownLog);
+        self.client.shared().log_or_fail(&self.name, reason)
     }
 
     fn queue(&self) -> Option<Arc<LogQueue>> {
@@ -194,7 +199,7 @@ impl Log {
     }
 
     /// Reads the records in a range of offsets, such as `5..10`, `5..` or `..`. A range without a start
-    /// begins at the oldest record kept, so it is empty if a trim passes its end before the first record is read.
+    /// begins at the oldest record kept, and includes every append acknowledged before the trim that made it the oldest.
     ///
     /// The reader includes every append acknowledged before this call, and does not wait for later ones. It
     /// stops before the oldest open Kafka transaction.
@@ -225,7 +230,7 @@ impl Log {
     /// # Errors
     /// See [`FetchError`]. Retries until the request timeout.
     pub async fn start_offset(&self) -> Result<u64, FetchError> {
-        self.discover().await;
+        self.discover().await?;
         self.client.start_offset(&self.name).await
     }
 
@@ -234,7 +239,7 @@ impl Log {
     /// # Errors
     /// See [`FetchError`]. Retries until the request timeout.
     pub async fn end_offset(&self) -> Result<u64, FetchError> {
-        self.discover().await;
+        self.discover().await?;
         self.client.end_offset(&self.name).await
     }
 
@@ -244,16 +249,21 @@ impl Log {
     /// # Errors
     /// As for [`Client::trim`].
     pub async fn trim(&self, before: u64) -> Result<u64, FetchError> {
-        self.discover().await;
+        self.discover().await?;
         self.client.trim(&self.name, before).await
     }
 
     /// Asks the catalog about an unknown name, because another client may just have created the log.
-    /// If that fails, the caller's request reports an unknown log.
-    async fn discover(&self) -> Option<CatalogError> {
-        match self.client.group(&self.name) {
-            Some(_) => None,
-            None => Box::pin(self.client.refresh()).await.err(),
+    /// Fails if no majority says whether it exists.
+    #[doc(hidden)]
+    pub async fn discover(&self) -> Result<(), FetchError> {
+        if self.client.group(&self.name).is_some() {
+            return Ok(());
+        }
+        match Box::pin(self.client.refresh()).await {
+            Err(CatalogError::Unavailable(_)) => Err(FetchError::NoLeader),
+            Err(CatalogError::Unreachable(_)) => Err(FetchError::Unreachable),
+            _ => Ok(()),
         }
     }
 }

@@ -12,7 +12,7 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use ringwood_core::client::Isolation;
 
 use super::{Log, Record};
-use crate::client::{CatalogError, FetchError, ReadMode, Start, StoredMessage};
+use crate::client::{FetchError, ReadMode, Start, StoredMessage};
 use crate::threading::lock;
 
 /// The result of one read, and the offset of the next.
@@ -30,8 +30,7 @@ impl Tail {
         let mut cursor = log.client.cursor(&log.name, from, Isolation::Committed);
         cursor.mode = mode;
         let fetches = stream::unfold((log, cursor), |(log, mut cursor)| async move {
-            // Without the catalog's majority, an unknown log may exist.
-            while let Some(CatalogError::Unavailable(_)) = log.discover().await {}
+            while log.discover().await.is_err() {}
             Some(((cursor.advance().await, cursor.offset()), (log, cursor)))
         });
         Self(Reader::new(from, fetches.boxed()))
@@ -108,7 +107,7 @@ impl Reader {
             Bound::Excluded(offset) => Start::Offset(offset.saturating_add(1)),
             Bound::Unbounded => Start::Oldest,
         };
-        log.discover().await;
+        log.discover().await?;
         let opened = (log.client).open_cursor(&log.name, start, Isolation::Committed);
         let (cursor, _) = opened.await?;
         let cursor = match end {

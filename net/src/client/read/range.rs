@@ -28,7 +28,9 @@ pub enum Start {
 #[derive(Debug)]
 pub(super) struct Range {
     pub(super) start: u64,
-    /// It grows if compaction has replaced a record in the range with a later one.
+    /// The start when `end` was read.
+    old_start: u64,
+    /// It grows if compaction or a trim has replaced records in the range with later ones.
     end: u64,
     end_max: u64,
     /// The log's end when the cursor was opened.
@@ -45,6 +47,7 @@ impl Range {
     pub(super) fn empty(at: u64) -> Self {
         Self {
             start: at,
+            old_start: at,
             end: 0,
             end_max: 0,
             log_end: 0,
@@ -104,6 +107,7 @@ impl Client {
         cursor.seek(from);
         cursor.range = Range {
             start: from,
+            old_start: from,
             end,
             end_max,
             log_end: ends.end,
@@ -169,6 +173,16 @@ impl Cursor {
     /// The next records of the range, which may be none, or `None` at its end. It fails if the log is
     /// unavailable for the request timeout.
     pub async fn read<T: Decode>(&mut self) -> Result<Option<Vec<T>>, FetchError> {
+        // Whoever has trimmed the range may first have appended a snapshot of it.
+        if self.range.old_start < self.range.start {
+            let id = self.id()?;
+            let ends = self.client.ends(id).await?;
+            self.range.old_start = self.range.start;
+            self.range.extend(match self.isolation {
+                Isolation::Committed => ends.stable_end,
+                _ => ends.end,
+            });
+        }
         if self.is_at_end() {
             return Ok(None);
         }

@@ -152,6 +152,7 @@ async fn invalid_bytes_give_a_typed_error() {
     for bytes in garbage {
         let cluster = Cluster::start(&[Behaviour::Garbage(bytes)]).await;
         let builder = Client::builder().endpoints([cluster.endpoint(0)]);
+        let start = Instant::now();
         let error = builder
             .request_timeout(ms(1_500))
             .connect()
@@ -162,7 +163,7 @@ async fn invalid_bytes_give_a_typed_error() {
         };
         assert_eq!(faults.len(), 1);
         let expected = match bytes {
-            [] => matches!(faults[0].1, LinkFault::Silent),
+            [] => faults[0].1 == LinkFault::Silent && start.elapsed() >= ms(1_500),
             [b'R', ..] => matches!(faults[0].1, LinkFault::Garbled(Refusal::HeaderSum { .. })),
             _ => matches!(faults[0].1, LinkFault::Garbled(Refusal::NotAFrame { .. })),
         };

@@ -158,7 +158,8 @@ fn connect_failure(error: ConnectError) -> Failure {
 }
 
 /// Refuses a log that the cluster does not have, before anything is sent.
-pub fn require_log(client: &Client, log: &str) -> Result<(), Failure> {
+pub async fn require_log(client: &Client, log: &str) -> Result<(), Failure> {
+    (client.log(log).discover().await).map_err(|it| fetch_failure(log, 0, it))?;
     require_logs(client, [log])
 }
 

@@ -1,5 +1,6 @@
 //! `log move`: moves one replica of a log to another node.
 
+use ringwood_core::topology::Level;
 use ringwood_net::client::admin::{Change, MemberState};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::{Global, parse_log_name, parse_name};
@@ -9,7 +10,7 @@ use super::{Ask, Flags, change_json, overview, print};
 
 /// Move one replica of a log to another node
 ///
-/// The log's nodes then count as a manual assignment, as after Kafka's reassignment tool.
+/// Its number of replicas stays. Balancing may move the replica again, unless the log has a manual assignment.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -36,10 +37,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         flags,
     } = args;
     let client = connect::open(global).await?;
-    connect::require_log(&client, &log)?;
+    connect::require_log(&client, &log).await?;
     let overview = overview(&client).await?;
     let refused = |cause: String, fix: &str| Failure::new(Exit::Refused, cause).fix(fix);
-    let describe = format!("see 'ringwood log describe {log}'");
+    let describe = format!("see 'ringwood log describe {log}' and 'ringwood op list'");
     let id = |name: &String| {
         let mut members = overview.members.iter();
         let member = members.find(|it| it.name == *name && it.state != MemberState::Joining);
@@ -60,26 +61,11 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         )
     })?;
     let summary = format!("move the replica of {log} from {from} to {to}");
-    match (view.voters.contains(&old), view.voters.contains(&new)) {
-        _ if !view.learners.is_empty() => {
-            return Err(refused(
-                format!("{log} is being moved"),
-                "wait with 'ringwood op watch'",
-            ));
-        }
-        (true, false) => {}
-        (true, true) => {
-            return Err(refused(
-                format!("{to} has a replica of {log} already"),
-                &describe,
-            ));
-        }
-        (false, false) => {
-            return Err(refused(
-                format!("{from} has no replica of {log}"),
-                &describe,
-            ));
-        }
+    let cause = match (view.voters.contains(&old), view.voters.contains(&new)) {
+        _ if !view.learners.is_empty() => Some(format!("{log} is being moved")),
+        (true, false) => None,
+        (true, true) => Some(format!("{to} has a replica of {log} already")),
+        (false, false) => Some(format!("{from} has no replica of {log}")),
         // As when the command is repeated.
         (false, true) => {
             let mut plan = client.empty_plan().await.map_err(catalog_failure)?;
@@ -87,6 +73,13 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             let text = format!("nothing needs to change: {log} is on {to}, and not on {from}\n");
             return print(global, &change_json(&plan, "done", None), &text);
         }
+    };
+    if let Some(cause) = cause {
+        return Err(refused(cause, &describe));
+    }
+    if overview.level >= Level::V5.0 {
+        let change = Change::MoveReplica(log, old, new);
+        return flags.run(&client, change, Ask::Always, global).await;
     }
     let nodes = view
         .voters
@@ -95,10 +88,8 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let change = Change::Reassign([(log, nodes.collect())].into());
     let mut plan = client.plan(&change).await.map_err(catalog_failure)?;
     plan.summary = summary;
-    if view.has_spare {
-        let warning = "Kafka clients will see the spare replica of this partition too";
-        plan.warnings.push(warning.into());
-    }
+    let warning = "below feature level 5, this is a manual assignment, which also sets the log's wanted count and preferred leader";
+    plan.warnings.push(warning.into());
     let done = async { Ok(()) };
     flags
         .commit(&client, change, plan, Ask::Always, global, done)

@@ -52,7 +52,7 @@ pub(super) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
         connect::open_for_read(global, false).await?,
         connect::open_for_read(global, true).await?,
     ];
-    connect::require_log(&clients[0], &args.log)?;
+    connect::require_log(&clients[0], &args.log).await?;
     let mut samples = [Vec::new(), Vec::new()];
     while samples[0].len() < BATCH_COUNT + args.count {
         for (client, samples) in clients.iter().zip(&mut samples) {

@@ -210,7 +210,7 @@ impl TestLog {
     /// Chooses `--log`, or the default log if it is empty, and prints the choice.
     async fn choose(client: &Client, args: &Perf) -> Result<Option<Self>, Failure> {
         if let Some(log) = &args.log {
-            connect::require_log(client, log)?;
+            connect::require_log(client, log).await?;
         }
         let name = args.log.as_deref().unwrap_or(LOG);
         let span = show_duration(duration(args));

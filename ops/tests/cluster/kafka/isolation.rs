@@ -13,7 +13,7 @@ use ringwood_net::client::{Batch, Client, Ticket};
 use ringwood_testing::http::scrape;
 use ringwood_testing::kafka::{Raw, encode, fetch, record, records, text};
 use ringwood_testing::{
-    Served, command, eventually, feed, next_line, stderr, succeed, unused_address,
+    HANG_TIMEOUT, Served, command, eventually, feed, next_line, stderr, succeed, unused_address,
 };
 use tokio::runtime::Runtime;
 
@@ -286,6 +286,11 @@ fn native_readers_get_committed_records_unless_they_ask_for_all() {
     assert_eq!(writer.read(1), [2, 3]);
     let mut tail = writer.client.log("t-0").tail(1);
     assert_eq!(writer.runtime.block_on(tail.next()).unwrap().offset, 2);
+    // A read barrier passes the markers of an abort and a commit.
+    let mut tail = writer.client.log("t-0").tail_local(4);
+    let batch = async { tokio::time::timeout(HANG_TIMEOUT, tail.next_batch()).await };
+    assert_eq!(writer.runtime.block_on(batch), Ok(Ok(vec![])));
+    assert_eq!(tail.offset(), 6);
 
     let all = "first\naborted\ncommitted\nlast\n\n\n";
     assert_eq!(fleet.run("read t-0 --uncommitted"), all);

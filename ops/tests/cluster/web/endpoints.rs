@@ -69,6 +69,9 @@ fn metrics_and_probes_follow_a_failover_and_a_lost_quorum() {
     eventually("the page has no leader", || {
         get_json(&first, "/api/cluster")["summary"]["led"] == 0
     });
+    for path in ["/api/log?name=new", "/api/topics"] {
+        eventually("n1 does not speak for all", || get(&first, path).0 == 503);
+    }
 
     // A restarted node reports ready only once it has caught up.
     cluster.serve(3);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::extract::{Query, State};
 use axum::{Extension, Json};
 use ringwood_core::catalog::access::acl::Kind;
+use ringwood_core::catalog::call::NO_QUORUM;
 use ringwood_kafka::topic::{self, Topic};
 use ringwood_net::client::admin::{LogView, Overview};
 use ringwood_net::security::{Principal, Resource};
@@ -41,6 +42,7 @@ impl Logs {
 
     fn catalog(&self) -> Result<&Overview, Refusal> {
         let overview = Some(&self.overview).filter(|it| !it.members.is_empty());
+        let overview = overview.filter(|it| it.problem.as_deref() != Some(NO_QUORUM));
         overview.ok_or_else(|| unavailable("the catalog does not answer"))
     }
 
@@ -75,7 +77,7 @@ pub(super) async fn log(
     let log = logs
         .by_name
         .get(&name)
-        .ok_or_else(|| not_found("log", &name))?;
+        .ok_or_else(|| logs.catalog().err().unwrap_or(not_found("log", &name)))?;
     let view = logs.overview.logs.iter().find(|it| it.name == name);
     let topic = topic::partition_of(&name)
         .filter(|(topic, _)| context.shows(&principal, Kind::Topic, topic))

@@ -92,9 +92,6 @@ pub(super) async fn page(
         return Err((StatusCode::TOO_MANY_REQUESTS, text.into()));
     };
     let client = context.reader.value().await?;
-    if client.log_id(log).is_none() {
-        let _ = client.refresh().await;
-    }
     let read = timeout(READ_TIMEOUT, read(&client, &selection)).await;
     if !context.security.await_revocations(&principal).await {
         return Err(unavailable("the node is catching up with the catalog"));
@@ -115,6 +112,7 @@ fn contains(message: &Message, text: &Finder<'_>) -> bool {
 
 async fn read(client: &Client, selection: &Selection) -> Result<Value, FetchError> {
     let log = &selection.log;
+    client.log(log).discover().await?;
     let id = client.log_id(log).ok_or(FetchError::UnknownLog)?;
     let found = match selection.time {
         Some(time) => Some(client.offset_at_time(log, time).await?.unwrap_or(u64::MAX)),

@@ -75,6 +75,10 @@ impl Watch {
         let mut survey = connect::survey_with(client, overview.as_ref()).await;
         self.sample(now, &survey);
         self.report_stalls(now, &mut survey);
+        if 2 * survey.reachable_count() <= survey.nodes.len() {
+            let reason = "this page's node reaches no majority; the others may be working";
+            survey.reasons.insert(0, reason.into());
+        }
         self.elections.update(&context.observer, &survey).await;
         let interval = interval(&survey);
         let mut snapshot = Snapshot::new(survey, overview, interval);
