@@ -71,9 +71,13 @@ pub(crate) async fn metadata(
             .with_name(name)
             .with_topic_id(id);
         let found = describe_topic(cluster, &view, user, &topic, request.wants_topic_operations);
-        let found = found
-            .await
-            .unwrap_or_else(|code| failed.with_error_code(code.code()));
+        let found = found.await.unwrap_or_else(|mut code| {
+            let is_unknown = matches!(code, Code::UnknownTopicOrPartition | Code::UnknownTopicId);
+            if is_unknown && view.status.is_minority {
+                code = Code::LeaderNotAvailable;
+            }
+            failed.with_error_code(code.code())
+        });
         response.topics.push(found);
     }
     response
@@ -224,11 +228,15 @@ pub(super) fn describe_partition(
         .with_leader_epoch(epoch.unwrap_or(-1))
         .with_isr_nodes(select(&|node| is_in_sync(&view.status, id, log, node)))
         .with_offline_replicas(select(&|node| !is_online(node)));
-    if epoch.is_none() || is_online(own) && lacks_quorum(&view.status, id, log) {
+    let is_listed = |node: &&NodeId| view.brokers.contains_key(node);
+    let remote = (replicas.iter().filter(is_listed)).find(|it| view.status.defers_to(**it, log));
+    if epoch.is_none() || remote.is_none() && is_online(own) && lacks_quorum(&view.status, id, log)
+    {
         let error = Code::LeaderNotAvailable.code();
         return partition.with_error_code(error).with_leader_id(NO_BROKER);
     }
-    let mut candidates = leader.iter().chain(&replicas).chain(&log.holders);
-    let broker = candidates.find(|node| view.brokers.contains_key(node));
+    let near = replicas.iter().chain(&log.holders);
+    let near = near.filter(|it| is_online(**it));
+    let broker = leader.iter().chain(remote).chain(near).find(is_listed);
     partition.with_leader_id(broker.map_or(view.controller(), |node| broker_id(*node)))
 }

@@ -4,6 +4,7 @@ mod catalog;
 pub(crate) mod epochs;
 mod follower;
 pub(crate) mod leaders;
+mod minority;
 mod names;
 pub(crate) mod partition;
 pub(crate) mod racks;

@@ -3,7 +3,7 @@
 //! Each listener publishes the address of each port as the holder of a lease. Leaders and leases are read in the
 //! background, on demand, so that a node that does not answer delays no request for long.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use kafka_protocol::messages::BrokerId;
 use ringwood_core::catalog::access::KAFKA_LEASE_PREFIX;
 use ringwood_core::id::{GroupId, NodeId};
-use ringwood_core::topology::Log;
+use ringwood_core::topology::{CATALOG, Log};
 use ringwood_net::client::lease::{LeaseError, LeaseInfo, LeaseRefusal, Owner};
-use ringwood_net::client::{Client, LogStatus, NodeStatus, ReplicaState};
+use ringwood_net::client::{Client, LogStatus, ReplicaState};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
@@ -100,9 +100,30 @@ impl<T> Shared<T> {
 }
 
 /// What the nodes have reported. Logs are found by id, because a name may have passed to a new log since.
+#[derive(Default)]
 pub(crate) struct Status {
-    nodes: Vec<NodeStatus>,
+    up: BTreeSet<NodeId>,
+    /// The nodes that keep failing to answer this one, although others hear them.
+    hidden: BTreeSet<NodeId>,
+    /// This node reaches neither a majority of the nodes nor one of the catalog.
+    pub(crate) is_minority: bool,
     pub(crate) logs: BTreeMap<GroupId, LogStatus>,
+}
+
+impl Status {
+    pub(super) fn has_majority(&self, nodes: &[NodeId]) -> bool {
+        2 * nodes.iter().filter(|it| self.up.contains(it)).count() > nodes.len()
+    }
+
+    fn may_be_up(&self, node: NodeId) -> bool {
+        self.is_minority || self.up.is_empty() || is_up(self, node) || self.hidden.contains(&node)
+    }
+
+    /// Whether a node that this one cannot reach is likely to reach the log's leader.
+    pub(crate) fn defers_to(&self, node: NodeId, log: &Log) -> bool {
+        self.hidden.contains(&node)
+            || self.is_minority && !self.up.contains(&node) && !self.has_majority(&log.voters)
+    }
 }
 
 /// What the listeners have published.
@@ -148,6 +169,18 @@ impl Survey {
     pub(crate) fn refresh(&self) {
         self.status.wanted.notify_one();
         self.leases.wanted.notify_one();
+    }
+
+    pub(super) async fn recent_status(&self) -> Rc<Status> {
+        match self.status.recent() {
+            Some(status) => status,
+            None => self.status.get(STATUS_WAIT).await,
+        }
+    }
+
+    /// Waits for a survey, and does not start one.
+    pub(super) async fn next_status(&self) {
+        let _ = self.status.latest.subscribe().changed().await;
     }
 
     pub(crate) fn has_run_since(&self, time: Instant) -> bool {
@@ -219,7 +252,7 @@ impl Survey {
 /// The cluster at one moment.
 pub(crate) struct View {
     pub(crate) status: Rc<Status>,
-    /// The host and port of each listener whose node answers, for one port. It has at least this one.
+    /// The host and port of each listener whose node may be up, for one port. It has at least this one.
     pub(crate) brokers: BTreeMap<NodeId, (String, u16)>,
     pub(crate) coordinator: Option<NodeId>,
     /// The coordinator runs, but its node lacks the port.
@@ -237,9 +270,8 @@ impl View {
 
     /// Any listener can administer the cluster.
     pub(crate) fn controller(&self) -> BrokerId {
-        self.brokers
-            .keys()
-            .next()
+        (self.brokers.keys())
+            .min_by_key(|node| !is_up(&self.status, **node))
             .map_or(NO_BROKER, |node| broker_id(*node))
     }
 }
@@ -269,8 +301,7 @@ pub(crate) fn broker_id(node: NodeId) -> BrokerId {
 }
 
 pub(crate) fn is_up(status: &Status, id: NodeId) -> bool {
-    let mut nodes = status.nodes.iter();
-    nodes.any(|node| node.id == id && node.fault.is_none())
+    status.up.contains(&id)
 }
 
 /// A replica that has not reported yet belongs to a new log, and counts as in sync. One that is being
@@ -308,12 +339,16 @@ impl Cluster {
                 .acquire_unmanaged_lease(&name, address, BROKER_TTL)
                 .await
             {
-                Ok(_) => sleep(BROKER_TTL / 3).await,
+                Ok(_) => {
+                    // Once this node is cut off, it can no longer learn the others' addresses.
+                    self.survey.leases.wanted.notify_one();
+                    sleep(BROKER_TTL / 3).await;
+                }
                 // This node had another address before its restart.
                 Err(LeaseError::Refused(LeaseRefusal::Held(old))) => {
                     drop(client.release_lease(&name, Owner::Token(old.token)).await);
                 }
-                Err(_) => {}
+                Err(_) => self.survey.refresh(),
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -321,11 +356,22 @@ impl Cluster {
 
     /// Runs the queries that [`view`](Self::view) asks for.
     pub(crate) async fn run_surveys(&self) {
-        let status = async |_| {
-            let status = self.client.cluster_status().await;
-            let logs = status.logs.into_values().map(|it| (it.id, it)).collect();
-            let nodes = status.nodes;
-            Rc::new(Status { nodes, logs })
+        let status = async |previous: Option<Rc<Status>>| {
+            let (found, mut status) = (self.client.cluster_status().await, Status::default());
+            status.logs = found.logs.into_values().map(|it| (it.id, it)).collect();
+            for it in &found.nodes {
+                if it.fault.is_none() {
+                    status.up.insert(it.id);
+                } else if it.is_heard && previous.as_ref().is_none_or(|old| !is_up(old, it.id)) {
+                    status.hidden.insert(it.id);
+                }
+            }
+            // A node that does not answer itself in time is only busy.
+            status.is_minority = is_up(&status, self.node())
+                && 2 * status.up.len() <= found.nodes.len()
+                && (self.topology().logs.get(&CATALOG))
+                    .is_some_and(|it| !status.has_majority(&it.voters));
+            Rc::new(status)
         };
         // Without a catalog quorum, the last known leases stay in use.
         let leases = async |previous: Option<_>| {
@@ -362,7 +408,7 @@ impl Cluster {
 
     fn view_of(&self, port: &Port, status: Rc<Status>, leases: &Leases) -> View {
         let brokers: BTreeMap<_, _> = (leases.of(&port.name).iter())
-            .filter(|(node, _)| is_up(&status, **node))
+            .filter(|(node, _)| status.may_be_up(**node))
             .chain([(&self.node(), &port.advertised())])
             .filter_map(|(node, address)| Some((*node, split_address(address)?)))
             .collect();

@@ -4,7 +4,7 @@ mod requests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use crate::budget::Gauges;
 use crate::budget::throttle::Throttling;
@@ -43,6 +43,8 @@ pub struct Counters {
     pub added_partitions: AtomicU64,
     /// The requests that it has passed to a coordinator whose node lacks their port.
     pub relayed: AtomicU64,
+    /// It answers no request, because its node reaches no majority.
+    pub is_cut_off: AtomicBool,
     /// 1 while it coordinates, and how often it has begun to.
     pub is_coordinator: AtomicU64,
     pub takeovers: AtomicU64,

@@ -93,6 +93,17 @@ impl Broker {
     ) -> Option<Frame> {
         let (version, cluster, options) = (header.version, &*self.cluster, &self.options);
         let (budget, counters) = (&self.budget, &*self.counters);
+        let needs_majority = match query {
+            // Clients forget the brokers that a response leaves out.
+            Query::Metadata(_) => !cluster.survey().has_listener(cluster.node()),
+            // These depend only on the majorities of their logs.
+            Query::ListOffsets { .. } | Query::EpochEnds(_) | Query::DeleteRecords(_) => false,
+            Query::InitProducerId | Query::Group(_) | Query::Transaction(_) => false,
+            _ => true,
+        };
+        if needs_majority && cluster.lacks_majority().await {
+            return None;
+        }
         match query {
             Query::Metadata(request) => encode(
                 header,

@@ -151,6 +151,7 @@ impl Thread {
             };
             tokio::join!(
                 pass_calls,
+                broker.cluster.watch_majority(),
                 join_all(sockets.map(|(port, it)| accept(it, port, &slots, &self.queues, refused))),
                 join_all(broker.ports.iter().map(|it| broker.cluster.register(it))),
                 broker.coordinator.coordinate()

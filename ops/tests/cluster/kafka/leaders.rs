@@ -5,7 +5,9 @@ use std::process::Stdio;
 
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::fetch_response::PartitionData;
-use kafka_protocol::messages::{BrokerId, FetchRequest, MetadataRequest, MetadataResponse};
+use kafka_protocol::messages::{
+    ApiVersionsRequest, BrokerId, FetchRequest, MetadataRequest, MetadataResponse,
+};
 use kafka_protocol::records::Record;
 use ringwood_testing::http::scrape;
 use ringwood_testing::kafka::{Raw, fetch, produce, record, records, text};
@@ -229,4 +231,38 @@ fn clients_follow_leaders_read_in_their_rack_and_notice_a_recovery() {
     if has_clients() {
         a_consumer_goes_back_after_a_recovery(racks);
     }
+}
+
+#[test]
+fn a_node_in_a_minority_serves_its_own_partitions_and_sends_clients_away() {
+    let mut brokers = Brokers::start(3, "");
+    let (mut raw, all) = (brokers.connect("n1"), MetadataRequest::default());
+    let all = all.with_topics(None);
+    raw.create("t", 1, 3, &[]);
+    raw.create("own", 1, 1, &[]);
+    let own = (brokers.fleet).column("log describe own-0", "replicas", "node");
+    let mut nodes = NODES;
+    nodes.sort_by_key(|it| own[0] != *it);
+    let mut raw = brokers.connect(nodes[0]);
+    eventually("it knows all", || raw.call(9, &all).brokers.len() == 3);
+    nodes[1..].iter().for_each(|it| brokers.fleet.kill(it));
+    eventually("it names another leader", || {
+        let it = raw.call(9, &all);
+        let [own, other] = [0, 1].map(|at| &it.topics[at].partitions[0]);
+        (it.brokers.len(), other.isr_nodes.len(), other.error_code) == (3, 1, 0)
+            && own.leader_id != other.leader_id
+    });
+    brokers.fleet.fails(7, "read unknown", "no leader");
+    assert_eq!(raw.produce("own", 0, record("x")).error_code, 0);
+
+    brokers.fleet.running.clear();
+    brokers.serve(nodes[1]);
+    let answers = |brokers: &Brokers| {
+        let mut raw = brokers.connect(nodes[1]);
+        raw.send(0, &ApiVersionsRequest::default());
+        raw.receive::<ApiVersionsRequest>(0).is_ok()
+    };
+    eventually("it has nothing to serve", || !answers(&brokers));
+    brokers.serve(nodes[2]);
+    eventually("it has a majority again", || answers(&brokers));
 }

@@ -215,6 +215,9 @@ impl Connection<'_> {
         let mut reader = BufReader::with_capacity(ALLOWANCE, reader);
         loop {
             let size = reader.read_u32().await.ok()? as usize;
+            if broker.counters.is_cut_off.load(Ordering::Relaxed) {
+                return self.refuse("this node reaches no majority of the cluster");
+            }
             // A connection has one such request at a time, and holds it outside the budget.
             let is_token = login.awaits_token();
             if is_token && size > TOKEN_REQUEST_SIZE_MAX {
