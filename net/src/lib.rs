@@ -88,7 +88,7 @@ pub use control::leadership::{Leadership, LeadershipWatch};
 pub use failure::{NodeFailure, StartError};
 pub use node::cluster::{self, Cluster, ClusterOptions};
 pub use node::memory::MemoryLock;
-pub use node::unpin::unpin;
+pub use node::unpin::{unpin, unpin_unless};
 pub use node::{Node, NodeBuilder};
 #[doc(inline)]
 pub use ring::{IoBackend, IoError};

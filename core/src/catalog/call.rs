@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::access::{Resource, Right};
 use super::request::{Guard, Stale};
 use super::{Change, Plan, Refusal};
 use crate::archive::Import;
@@ -67,6 +68,8 @@ pub enum Request {
     Users,
     /// `(Vec<Acl>, Vec<QuotaRule>)`. Release 0.1.2 refuses it.
     AclsAndQuotas,
+    /// `()` if the user has this right on this name. Release 0.1.4 refuses it.
+    CheckRight(Right, Resource, String),
     /// A request from another node, about the answering node only.
     Local(Local),
 }
@@ -136,6 +139,8 @@ pub enum Local {
     FindObject(String, String, u64),
     /// `Option<Duration>`: the time since all nodes started, if the node knows it.
     RunAge,
+    /// `Vec<String>`: what healing waits for, if the node leads the catalog. From level 5 on.
+    Healing,
     /// `Result<Imported, ImportError>`. A zero byte and the blocks follow the request's JSON.
     Import(Import),
 }

@@ -130,9 +130,25 @@ pub enum Change {
     /// The seconds for which deletions in the archive wait after a start of all nodes.
     #[doc(hidden)]
     ArchiveGrace(u64),
+    /// Moves a log's replica from the first node to the second. It needs feature level 5.
+    #[doc(hidden)]
+    MoveReplica(String, NodeId, NodeId),
+    /// Changes all of these settings of the cluster, or none. It needs feature level 5.
+    #[doc(hidden)]
+    Several(Vec<Change>),
 }
 
 impl Change {
+    /// The changes in `Several`, or else this one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn parts(&self) -> &[Self] {
+        match self {
+            Self::Several(parts) => parts,
+            _ => std::slice::from_ref(self),
+        }
+    }
+
     /// Whether it changes users, rights or quotas.
     #[doc(hidden)]
     #[must_use]

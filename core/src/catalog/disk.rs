@@ -36,6 +36,11 @@ impl Disk {
         self.available < self.reserve() / 2 * 3
     }
 
+    /// Whether half of the reserve that healing leaves is gone. Sizes are approximate, so a copy may use a part.
+    pub(super) fn is_critical(self) -> bool {
+        self.available < self.reserve() / 2
+    }
+
     fn reserve(self) -> u64 {
         (self.size / 10).max(AVAILABLE_SIZE_LOW)
     }

@@ -68,6 +68,30 @@ impl Catalog {
                 // Tools make thousands of these, which must not displace the rest of the history.
                 return Ok(Outcome::Done);
             }
+            Edit::SetLevel { level } => self.raise_level(level),
+            Edit::Unregister { nodes } => self.remove_members(&nodes),
+            Edit::SetAddress { node, address } => {
+                self.members
+                    .get_mut(&node)
+                    .ok_or_else(Refusal::outdated)?
+                    .has_set_address = true;
+                self.set_address(node, address);
+            }
+            Edit::Drain { node, is_drained } => {
+                self.members
+                    .get_mut(&node)
+                    .ok_or_else(Refusal::outdated)?
+                    .is_drained = is_drained;
+            }
+            Edit::Several(edits) => edits.into_iter().try_for_each(|it| self.set(it))?,
+            setting => self.set(setting)?,
+        }
+        Ok(Outcome::Operation(self.record(time, summary).id))
+    }
+
+    /// Changes a setting of the cluster, and refuses any other edit.
+    pub(super) fn set(&mut self, edit: Edit) -> Result<(), Refusal> {
+        match edit {
             Edit::LimitMoveRate { bytes_per_second } => {
                 self.topology.move_rate_limit = bytes_per_second;
                 self.suspended_move_rate = None;
@@ -89,21 +113,6 @@ impl Catalog {
                 archive.ok_or_else(Refusal::outdated)?.grace.seconds = Some(seconds);
             }
             Edit::HealAfter { millis } => self.heal_after_ms = millis,
-            Edit::SetLevel { level } => self.raise_level(level),
-            Edit::Unregister { nodes } => self.remove_members(&nodes),
-            Edit::SetAddress { node, address } => {
-                self.members
-                    .get_mut(&node)
-                    .ok_or_else(Refusal::outdated)?
-                    .has_set_address = true;
-                self.set_address(node, address);
-            }
-            Edit::Drain { node, is_drained } => {
-                self.members
-                    .get_mut(&node)
-                    .ok_or_else(Refusal::outdated)?
-                    .is_drained = is_drained;
-            }
             Edit::Settings {
                 shard_count,
                 replace_dead_after_ms,
@@ -114,8 +123,9 @@ impl Catalog {
                 self.topology.shard_count = shard_count;
                 self.replace_dead_after_ms = replace_dead_after_ms;
             }
+            _ => return Err(Refusal::outdated()),
         }
-        Ok(Outcome::Operation(self.record(time, summary).id))
+        Ok(())
     }
 
     fn create_logs(&mut self, time: UnixSeconds, mut new: NewLogs) -> Result<Outcome, Refusal> {

@@ -158,6 +158,8 @@ pub enum Edit {
     ArchiveGrace {
         seconds: u64,
     },
+    /// Settings of the cluster. From level 5 on.
+    Several(Vec<Edit>),
     Move(Moves),
     /// Starts reassignments, or joins those that are running. From level 3 on.
     Reassign {

@@ -1,26 +1,32 @@
 //! Decides when the catalog's leader rebuilds the replicas of dead nodes, and when it heals the placement.
 //!
-//! Gossip only sets the time. Planning a change asks the nodes, and finds out whether anything is to do.
+//! This only sets the time. Planning a change asks the nodes again, and finds out whether anything is to do.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use super::{Catalog, Change};
+use super::{Catalog, Change, Duty, Health, Obstacle, OperationState};
 use crate::gossip::State;
 use crate::id::{Nanos, NodeId};
 
-/// If more than one node and more than one in this many look dead, the cause is more likely the
-/// network, and copying their data would add to the trouble.
-const DEAD_SHARE_MAX: usize = 5;
 /// The least time between two looks at the placement, for each member. Each look asks them all.
-const LOOK_PAUSE_PER_NODE_MS: u64 = 50;
+const LOOK_PAUSE_PER_NODE: Duration = Duration::from_millis(50);
+/// How long an automatic operation waits for a target, at most. A restart should not waste its copies.
+const TARGET_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Since when each member has been dead or alive. A new leader starts counting afresh.
+/// Since when each member has failed or worked. A new leader starts counting afresh.
 #[derive(Debug, Default)]
 pub struct Healer {
     dead_since: BTreeMap<NodeId, Nanos>,
     alive_since: BTreeMap<NodeId, Nanos>,
+    /// The targets of the running automatic operation that cannot take their copies.
+    unfit_since: BTreeMap<NodeId, Nanos>,
     /// When it last saw an operation, or looked at the placement.
     idle_since: Option<Nanos>,
+    /// The last cancelled operation that it knows of.
+    cancelled: Option<u64>,
+    /// The delays that were running at the last poll, as sentences for the operator.
+    pub waits: Vec<String>,
 }
 
 /// Keeps the times of the nodes that are known already.
@@ -29,21 +35,82 @@ fn track(since: &mut BTreeMap<NodeId, Nanos>, now: Nanos, nodes: impl Iterator<I
     *since = nodes.map(time).collect();
 }
 
-fn has_passed(now: Nanos, since: Nanos, millis: u64) -> bool {
-    now.since(since) >= Nanos(millis.saturating_mul(1_000_000))
+/// What remains of a delay, rounded up.
+fn seconds_left(now: Nanos, since: Nanos, delay: Duration) -> u64 {
+    let left = delay.saturating_sub(Duration::from_nanos(now.since(since).0));
+    left.as_secs_f64().ceil() as u64
+}
+
+impl Catalog {
+    /// The time after which a dead node is rebuilt.
+    #[must_use]
+    pub fn rebuild_delay(&self) -> Option<Duration> {
+        let delays = [self.replace_dead_after_ms, self.heal_after_ms].into_iter();
+        delays.flatten().min().map(Duration::from_millis)
+    }
+
+    fn last_cancelled(&self) -> Option<u64> {
+        let mut history = self.history.iter();
+        Some(
+            history
+                .rfind(|it| it.state == OperationState::Cancelled)?
+                .id,
+        )
+    }
 }
 
 impl Healer {
-    /// The changes to try, given gossip's view. The most urgent is first.
+    /// The changes to try, the most urgent first. Gossip's `states` tell which nodes have shut down cleanly.
     pub fn poll(
         &mut self,
         now: Nanos,
         catalog: &Catalog,
+        health: &Health,
         states: &BTreeMap<NodeId, State>,
     ) -> Vec<Change> {
-        let rebuild = self.rebuild(now, catalog, states);
-        let heal = self.heal(now, catalog, states);
-        rebuild.into_iter().chain(heal).collect()
+        if self.is_overruled(catalog) || catalog.rebuild_delay().is_none() {
+            *self = Self::default();
+            self.on_changed(catalog);
+            return Vec::new();
+        }
+        self.waits.clear();
+        let cancel = self.give_up_targets(now, catalog, health);
+        let rebuild = self.rebuild(now, catalog, health, states);
+        let heal = self.heal(now, catalog, health);
+        [cancel, rebuild, heal].into_iter().flatten().collect()
+    }
+
+    /// Whether an operator has cancelled an operation since the last poll. All delays then start again.
+    #[must_use]
+    pub fn is_overruled(&self, catalog: &Catalog) -> bool {
+        catalog.last_cancelled() > self.cancelled
+    }
+
+    /// One of its own changes has been made.
+    pub fn on_changed(&mut self, catalog: &Catalog) {
+        self.cancelled = catalog.last_cancelled();
+    }
+
+    /// Cancels an automatic operation whose target has stopped working, so that the next one chooses another.
+    fn give_up_targets(
+        &mut self,
+        now: Nanos,
+        catalog: &Catalog,
+        health: &Health,
+    ) -> Option<Change> {
+        let running = catalog.running.as_ref().filter(|it| it.automatic.is_some());
+        let is_unfit = |node: &NodeId| {
+            health.judge(*node, Duty::Hold).is_err()
+                || health.disks.get(node).is_some_and(|it| it.is_critical())
+        };
+        let targets = running.iter().flat_map(|_| catalog.copies().into_keys());
+        track(&mut self.unfit_since, now, targets.filter(is_unfit));
+        let (node, since) = self.unfit_since.iter().min_by_key(|it| it.1)?;
+        let left = seconds_left(now, *since, catalog.rebuild_delay()?.min(TARGET_WAIT_MAX));
+        let obstacle = health.judge(*node, Duty::Hold).err();
+        let node = catalog.explain(*node, &obstacle.unwrap_or(Obstacle::DiskFull));
+        (self.waits).push(format!("healing waits {left} s for its target {node}"));
+        (left == 0).then_some(Change::Cancel(running?.id))
     }
 
     /// Drained nodes are expected back. So are those that shut down cleanly, unless the cluster heals itself.
@@ -51,51 +118,54 @@ impl Healer {
         &mut self,
         now: Nanos,
         catalog: &Catalog,
+        health: &Health,
         states: &BTreeMap<NodeId, State>,
     ) -> Option<Change> {
-        let delay = |node: &NodeId| match states.get(node) {
-            _ if catalog.members.get(node).is_none_or(|it| it.is_drained) => None,
-            None | Some(State::Dead) => {
-                let delays = [catalog.replace_dead_after_ms, catalog.heal_after_ms];
-                delays.into_iter().flatten().min()
+        let logs = catalog.topology.logs.values();
+        let holders = BTreeSet::from_iter(logs.flat_map(|log| &log.holders).copied());
+        let (known, mut due) = (std::mem::take(&mut self.dead_since), Vec::new());
+        for node in holders {
+            let Err(obstacle) = health.judge(node, Duty::Vote) else {
+                continue;
+            };
+            let delay = match states.get(&node) {
+                _ if catalog.members.get(&node).is_none_or(|it| it.is_drained) => None,
+                Some(State::Left) => catalog.heal_after_ms.map(Duration::from_millis),
+                _ => catalog.rebuild_delay(),
+            };
+            let since = known.get(&node).copied().unwrap_or(now);
+            self.dead_since.extend(delay.map(|_| (node, since)));
+            let who = catalog.explain(node, &obstacle);
+            match delay.map(|it| seconds_left(now, since, it)) {
+                Some(0) => due.push(node),
+                Some(left) => self.waits.push(format!("healing waits {left} s for {who}")),
+                None => self.waits.push(format!(
+                    "healing waits for {who}, without a limit, because it was drained or shut down"
+                )),
             }
-            Some(State::Left) => catalog.heal_after_ms,
-            Some(_) => None,
-        };
-        let is_on = (catalog.replace_dead_after_ms.or(catalog.heal_after_ms)).is_some();
-        let logs = catalog.topology.logs.values().take_while(|_| is_on);
-        let mut failing = BTreeSet::from_iter(logs.flat_map(|log| &log.holders).copied());
-        failing.retain(|node| states.get(node) != Some(&State::Alive));
-        let member_count = catalog.members.values().filter(|it| !it.is_joining).count();
-        let is_plausible = failing.len() <= (member_count / DEAD_SHARE_MAX).max(1);
-        failing.retain(|node| is_plausible && delay(node).is_some());
-        track(&mut self.dead_since, now, failing.into_iter());
-        let is_due = |(node, since): &(&NodeId, &Nanos)| {
-            delay(node).is_some_and(|it| has_passed(now, **since, it))
-        };
-        let due = Vec::from_iter(self.dead_since.iter().filter(is_due).map(|it| *it.0));
+        }
         (!due.is_empty()).then_some(Change::ReplaceDead(due))
     }
 
-    /// A node takes part only once it has been alive for the delay, so one that keeps failing causes no moves.
-    fn heal(
-        &mut self,
-        now: Nanos,
-        catalog: &Catalog,
-        states: &BTreeMap<NodeId, State>,
-    ) -> Option<Change> {
+    /// A node takes part only once it has worked for the delay, so one that keeps failing causes no moves.
+    fn heal(&mut self, now: Nanos, catalog: &Catalog, health: &Health) -> Option<Change> {
         let members = || catalog.members.keys().copied();
-        let is_alive = |node: &NodeId| states.get(node) == Some(&State::Alive);
-        track(&mut self.alive_since, now, members().filter(is_alive));
+        let works = |node: &NodeId| health.judge(*node, Duty::Vote).is_ok();
+        track(&mut self.alive_since, now, members().filter(works));
         let since = *self.idle_since.get_or_insert(now);
         let Some(delay) = catalog.heal_after_ms.filter(|_| catalog.running.is_none()) else {
             self.idle_since = Some(now);
             return None;
         };
-        let pause = delay.max(LOOK_PAUSE_PER_NODE_MS * catalog.members.len() as u64);
-        has_passed(now, since, pause).then(|| {
+        let (delay, count) = (Duration::from_millis(delay), catalog.members.len());
+        let left = seconds_left(now, since, delay.max(LOOK_PAUSE_PER_NODE * count as u32));
+        let is_short = |(group, wanted)| catalog.target_of(group).len() < wanted && wanted <= count;
+        if catalog.wanted_counts().any(is_short) {
+            self.waits.push(format!("healing waits {left} s, and then adds missing replicas on nodes that have room and have worked for {delay:?}"));
+        }
+        (left == 0).then(|| {
             self.idle_since = Some(now);
-            let is_steady = |it: &Nanos| has_passed(now, *it, delay);
+            let is_steady = |it: &Nanos| seconds_left(now, *it, delay) == 0;
             let is_unsteady = |node: &NodeId| !self.alive_since.get(node).is_some_and(is_steady);
             Change::Heal(members().filter(is_unsteady).collect())
         })

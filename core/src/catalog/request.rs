@@ -191,6 +191,7 @@ fn change_subjects(change: &Change) -> Vec<Subject> {
         | Change::AlterTopic(names, ..) => {
             return sorted(names.iter().map(|it| subject(&["log", it])).collect());
         }
+        Change::MoveReplica(log, ..) => return vec![subject(&["log", log])],
         Change::Reassign(logs) => {
             return sorted(logs.keys().map(|it| subject(&["log", it])).collect());
         }
@@ -214,6 +215,7 @@ fn change_subjects(change: &Change) -> Vec<Subject> {
             vec![node(name)]
         }
         Change::BalanceReplicas
+        | Change::Several(_)
         | Change::SetShards(_)
         | Change::ReplaceDeadAfter(_)
         | Change::LimitMoveRate(_)

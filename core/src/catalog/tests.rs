@@ -316,51 +316,6 @@ fn a_retried_edit_applies_once_and_a_stale_plan_never() {
 }
 
 #[test]
-fn dead_nodes_are_replaced_after_the_delay_unless_there_are_many() {
-    let mut cluster = Cluster::new(10, 20);
-    let states = |dead| {
-        (1..=10)
-            .map(|id| {
-                (
-                    NodeId(id),
-                    if id <= dead {
-                        State::Dead
-                    } else {
-                        State::Alive
-                    },
-                )
-            })
-            .collect()
-    };
-    let mut nodes = Healer::default();
-    let mut poll = |cluster: &Cluster, seconds: u64, dead| {
-        nodes
-            .poll(
-                Nanos::from_millis(seconds * 1000),
-                cluster.state(),
-                &states(dead),
-            )
-            .pop()
-    };
-    assert_eq!([poll(&cluster, 0, 1), poll(&cluster, 50, 1)], [None, None]);
-    cluster.finish(Change::ReplaceDeadAfter(Some(Duration::from_secs(5))));
-    assert_eq!([poll(&cluster, 60, 3), poll(&cluster, 90, 3)], [None, None]);
-    assert_eq!(
-        [poll(&cluster, 100, 1), poll(&cluster, 104, 1)],
-        [None, None]
-    );
-    let change = poll(&cluster, 105, 1).unwrap();
-    assert!(
-        cluster.change(change.clone()).is_err(),
-        "the node still answers"
-    );
-    cluster.health.down = [NodeId(1)].into();
-    cluster.finish(change);
-    assert_eq!((cluster.loads()[0], cluster.loads().iter().sum()), (0, 60));
-    assert_eq!(poll(&cluster, 200, 1), None);
-}
-
-#[test]
 fn new_logs_avoid_suspect_and_drained_nodes() {
     let mut cluster = Cluster::new(5, 0);
     cluster.finish(Change::Drain("n2".into()));

@@ -20,6 +20,15 @@ const PLACEHOLDER: Claim = Claim {
     random: 1,
 };
 
+/// The claim for a folder that has none.
+fn first_claim(is_used: bool) -> Claim {
+    if is_used {
+        PLACEHOLDER
+    } else {
+        Claim::default()
+    }
+}
+
 async fn in_time<T>(
     location: &str,
     check: impl Future<Output = Result<T, String>>,
@@ -63,11 +72,21 @@ impl Folder {
         let it = Self::for_checks(&archive.location, archive.id, false)
             .await
             .ok()?;
-        it.newest_claim().await.ok().map(|_| it)
+        in_time(&it.location, it.claims()).await.ok().map(|_| it)
     }
 
-    pub(crate) async fn newest_claim(&self) -> Result<Claim, String> {
-        Ok(in_time(&self.location, self.claims()).await?.0)
+    /// Tries to delete a new folder that has only been probed.
+    pub(crate) async fn remove_unused(&self, nodes: &[NodeId]) {
+        let mut names = Vec::from_iter(nodes.iter().map(|it| self.probe(*it)));
+        names.extend([self.claim(Claim::default()), self.path("claims")]);
+        names.push(format!("{:016x}", self.id));
+        let _ = in_time(&self.location, self.store.delete(names)).await;
+    }
+
+    /// Its newest claim, or else the one that [`prepare_probes`](Self::prepare_probes) writes.
+    pub(crate) async fn newest_claim(&self, is_used: bool) -> Result<Claim, String> {
+        let newest = in_time(&self.location, self.list_claims()).await?.pop();
+        Ok(newest.unwrap_or(first_claim(is_used)))
     }
 
     fn probe(&self, node: NodeId) -> String {
@@ -82,12 +101,7 @@ impl Folder {
     ) -> Result<(), String> {
         in_time(&self.location, async {
             if self.list_claims().await?.is_empty() {
-                self.put_claim(if is_used {
-                    PLACEHOLDER
-                } else {
-                    Claim::default()
-                })
-                .await?;
+                self.put_claim(first_claim(is_used)).await?;
             }
             let puts = stream::iter(nodes).map(|it| self.store.put(self.probe(*it), vec![0]));
             puts.buffer_unordered(PARALLEL_COUNT_MAX)

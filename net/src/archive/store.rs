@@ -17,6 +17,9 @@ pub type Pending<'a, T> = LocalBoxFuture<'a, Result<T, String>>;
 /// Takes a location, whether to create a missing directory, and for how long failed requests are repeated.
 type Opener = fn(String, bool, Duration) -> Pending<'static, Box<dyn Store>>;
 
+/// The last bytes of an object that are read. They include a footer's last entry, which is never all zeros.
+const END_SIZE: u64 = 256;
+
 static OPENER: OnceLock<Opener> = OnceLock::new();
 
 pub trait Store {
@@ -99,16 +102,13 @@ impl Folder {
 
     /// A read is cheaper than a listing, and does not lag.
     pub(super) async fn has(&self, name: String) -> Result<bool, String> {
-        self.has_whole(&name, 1).await
+        Ok(!self.store.read(name, 0..1).await?.is_empty())
     }
 
     pub(super) async fn has_whole(&self, name: &str, size: u64) -> Result<bool, String> {
-        let last = size.saturating_sub(1);
-        Ok(!self
-            .store
-            .read(name.into(), last..last + 1)
-            .await?
-            .is_empty())
+        let end = size.saturating_sub(END_SIZE)..size;
+        let bytes = self.store.read(name.into(), end).await?;
+        Ok(is_end(&bytes, size))
     }
 
     /// In ascending order.
@@ -124,11 +124,22 @@ impl Folder {
         let mut claims = self.list_claims().await?;
         let newest = claims.pop().ok_or_else(|| {
             format!(
-                "{}/{} is missing; all nodes must share that storage",
+                "{}/{} is missing, or this node finds another store there; all nodes must share one",
                 self.location,
                 self.path("claims")
             )
         });
         Ok((newest?, claims))
     }
+}
+
+/// An interrupted copy leaves an object short, or with zeros at its end.
+fn is_end(bytes: &[u8], object_size: u64) -> bool {
+    bytes.len() as u64 == object_size.min(END_SIZE) && bytes.iter().any(|it| *it != 0)
+}
+
+#[test]
+fn an_object_that_ends_early_or_with_zeros_is_not_whole() {
+    assert!(is_end(&[1; 256], 9_000) && is_end(&[1, 0], 2));
+    assert!(!is_end(&[1; 255], 9_000) && !is_end(&[0; 256], 9_000));
 }

@@ -56,6 +56,7 @@ replies! {
     BTreeMap<String, u64>,
     BTreeMap<String, ArchivedPart>,
     Option<String>,
+    Vec<String>,
     Result<Imported, ImportError>,
     Accepted,
     Catalog,

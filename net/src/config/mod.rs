@@ -29,8 +29,8 @@ pub use crate::disk::owner::IDENTITY_FILE;
 #[doc(hidden)]
 pub use catalog_file::{CATALOG_FILES, EXCLUDED_FILE, damaged_catalog_files};
 pub use join::{JoinError, join};
-pub(crate) use restore::replace_durably;
 pub use restore::restore;
+pub(crate) use restore::{replace_durably, restore_with};
 #[doc(hidden)]
 pub use shards::shard_directory;
 #[doc(hidden)]
@@ -432,10 +432,20 @@ pub fn init_founder(
 #[doc(hidden)]
 pub fn check_init(dir: &Path, layout: Option<&Layout>) -> Result<(), ConfigError> {
     layout.map_or(Ok(()), |it| it.check().and_then(|()| it.check_new()))?;
-    match dir.exists() {
-        true => create_empty(dir),
-        false => Ok(()),
+    if dir.exists() {
+        create_empty(dir)?;
     }
+    let path = dir.to_owned();
+    (writable_base(dir).map(drop)).map_err(|error| ConfigError::Io { path, error })
+}
+
+/// The directory, or its nearest parent that exists. It fails unless this user may create files there.
+#[doc(hidden)]
+pub fn writable_base(dir: &Path) -> std::io::Result<PathBuf> {
+    let mut base = std::path::absolute(dir)?;
+    while base.symlink_metadata().is_err() && base.pop() {}
+    rustix::fs::access(base.join("."), rustix::fs::Access::WRITE_OK)?;
+    Ok(base)
 }
 
 fn create_empty(dir: &Path) -> Result<(), ConfigError> {

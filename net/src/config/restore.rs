@@ -20,6 +20,14 @@ const REJECTED_FILE: &str = "node.toml.rejected";
 /// # Errors
 /// If neither file is usable, an edit made `node.toml` invalid, or I/O fails.
 pub fn restore(dir: &Path) -> Result<Option<String>, ConfigError> {
+    restore_with(dir, replace_durably)
+}
+
+/// As [`restore`], with this function for each write.
+pub(crate) fn restore_with(
+    dir: &Path,
+    write: fn(&Path, &str, &[u8]) -> std::io::Result<()>,
+) -> Result<Option<String>, ConfigError> {
     let io = |error| ConfigError::Io {
         path: dir.to_owned(),
         error,
@@ -37,11 +45,11 @@ pub fn restore(dir: &Path) -> Result<Option<String>, ConfigError> {
             }
             let mut notice = format!("{error}; restored from node.toml.copy");
             if !rejected.is_empty() {
-                replace_durably(dir, REJECTED_FILE, &rejected).map_err(io)?;
+                write(dir, REJECTED_FILE, &rejected).map_err(io)?;
                 notice += &format!(", and the invalid file saved as {REJECTED_FILE}");
             }
             for name in [IDENTITY_COPY_FILE, IDENTITY_FILE] {
-                replace_durably(dir, name, &text).map_err(io)?;
+                write(dir, name, &text).map_err(io)?;
             }
             return Ok(Some(notice));
         }
@@ -50,7 +58,7 @@ pub fn restore(dir: &Path) -> Result<Option<String>, ConfigError> {
     // An editor may have saved it as UTF-16, which earlier releases cannot read.
     let text = narrow(saved.clone());
     if text != saved {
-        replace_durably(dir, IDENTITY_FILE, &text).map_err(io)?;
+        write(dir, IDENTITY_FILE, &text).map_err(io)?;
     }
     if fs::read(dir.join(IDENTITY_COPY_FILE)).is_ok_and(|copy| copy == text) {
         return Ok(None);
@@ -63,7 +71,7 @@ pub fn restore(dir: &Path) -> Result<Option<String>, ConfigError> {
             why: "node.toml.copy belongs to another directory; restore this directory's original file".into(),
         });
     }
-    replace_durably(dir, IDENTITY_COPY_FILE, &text).map_err(io)?;
+    write(dir, IDENTITY_COPY_FILE, &text).map_err(io)?;
     Ok(Some(match moved {
         Ok(Some(moved)) => {
             format!("node.toml changed ({moved}); updated node.toml.copy")

@@ -9,41 +9,53 @@ use ringwood_core::topology::{Archive, Claim};
 
 use super::Control;
 use crate::archive::{self, Folder};
+use crate::clock;
 
 const IF_LOST: &str = "if the archive is lost for good, run 'ringwood cluster set --archive LOCATION --abandon-archive'";
 
 impl Control {
-    pub(super) async fn check_archive(&self, change: &Change) -> Result<(), CallError> {
-        let old = self.catalog().topology().archive.clone();
-        match (change, old) {
-            (Change::SetArchive(location, new_id), old) => {
-                let id = self.catalog().archive_id(location, *new_id)?;
-                match old.filter(|it| it.id == id) {
-                    Some(old) => self.check_kept(&old, location).await?,
-                    None => self.check_new(location, id).await?,
+    /// With `is_plan`, it changes nothing in the cluster's folder.
+    pub(super) async fn check_archive(
+        &self,
+        change: &Change,
+        is_plan: bool,
+    ) -> Result<(), CallError> {
+        let is_set = (change.parts().iter()).any(|it| matches!(it, Change::SetArchive(..)));
+        for part in change.parts() {
+            let old = self.catalog().topology().archive.clone();
+            match (part, old) {
+                (Change::SetArchive(location, new_id), old) => {
+                    let id = self.catalog().archive_id(location, *new_id)?;
+                    match old.filter(|it| it.id == id) {
+                        Some(old) => self.check_kept(&old, location, is_plan).await?,
+                        None => self.check_new(location, id, is_plan).await?,
+                    }
                 }
-            }
-            (Change::AbandonArchive(location, id), Some(old)) if old.id != *id => {
-                self.catalog().abandoned_archive(location)?;
-                // The plan would miss records that leave the disks meanwhile.
-                let is_uploading = self.published().logs.values().any(|it| it.tiering.is_on());
-                if is_uploading && Folder::if_present(&old).await.is_some() {
-                    let reason = format!(
-                        "the archive at {} is not lost, and logs are uploading to it",
-                        old.location
-                    );
-                    let fix = "to abandon it all the same, turn --tier off for all logs first";
-                    return Err(Refusal::new(Check::Conflict, reason, fix).into());
+                (Change::AbandonArchive(location, id), Some(old)) if old.id != *id => {
+                    self.catalog().abandoned_archive(location)?;
+                    // The plan would miss records that leave the disks meanwhile.
+                    let is_uploading = self.published().logs.values().any(|it| it.tiering.is_on());
+                    if is_uploading && Folder::if_present(&old).await.is_some() {
+                        let reason = format!(
+                            "the archive at {} is not lost, and logs are uploading to it",
+                            old.location
+                        );
+                        let fix = "to abandon it all the same, turn --tier off for all logs first";
+                        return Err(Refusal::new(Check::Conflict, reason, fix).into());
+                    }
+                    self.check_new(location, *id, is_plan).await?;
                 }
-                self.check_new(location, *id).await?;
+                (Change::TakeOverArchive, Some(old)) => {
+                    // The grace period must begin before the change ends it.
+                    self.join_run().await?;
+                    // The present location need not work if the change sets another.
+                    if !is_set {
+                        let probed = archive::probe(&old.location, old.id, self.me()).await;
+                        probed.map_err(|cause| self.cannot_use(self.me(), &cause, true))?;
+                    }
+                }
+                _ => {}
             }
-            (Change::TakeOverArchive, Some(old)) => {
-                // The grace period must begin before the change ends it.
-                self.join_run().await?;
-                let probed = archive::probe(&old.location, old.id, self.me()).await;
-                probed.map_err(|cause| self.cannot_use(self.me(), &cause, true))?;
-            }
-            _ => {}
         }
         Ok(())
     }
@@ -60,14 +72,25 @@ impl Control {
         Refusal::new(Check::Unreachable, reason, fix)
     }
 
-    async fn check_new(&self, location: &str, id: u64) -> Result<(), Refusal> {
+    /// A plan probes a folder of its own, so that a late copy of it cannot disturb the change.
+    async fn check_new(&self, location: &str, id: u64, is_plan: bool) -> Result<(), Refusal> {
+        let id = if is_plan { clock::random_u64() } else { id };
         let folder = Folder::for_checks(location, id, true).await;
         let folder = folder.map_err(|cause| self.cannot_use(self.me(), &cause, false))?;
-        self.probe_all(&folder, location, id, false).await
+        let probed = self.probe_all(&folder, location, id, false).await;
+        if is_plan {
+            folder.remove_unused(&self.all_nodes()).await;
+        }
+        probed
     }
 
     /// The cluster keeps its folder, which is at the same location or has been copied to this one.
-    async fn check_kept(&self, old: &Archive, location: &str) -> Result<(), CallError> {
+    async fn check_kept(
+        &self,
+        old: &Archive,
+        location: &str,
+        is_plan: bool,
+    ) -> Result<(), CallError> {
         let (ends, is_moved) = (self.archived_ends().await, old.location != location);
         let failure = |cause: String| self.cannot_use(self.me(), &cause, !ends.is_empty());
         let folder = Folder::for_checks(location, old.id, ends.is_empty())
@@ -86,8 +109,11 @@ impl Control {
                 Refusal::new(Check::Conflict, reason, fix)
             })?;
         let is_used = old.claims != [Claim::default()];
-        self.probe_all(&folder, location, old.id, is_used).await?;
-        let newest = folder.newest_claim().await.map_err(failure)?;
+        match is_plan {
+            true => self.check_new(location, old.id, true).await?,
+            false => self.probe_all(&folder, location, old.id, is_used).await?,
+        }
+        let newest = folder.newest_claim(is_used).await.map_err(failure)?;
         self.catch_up().await?;
         let now = self.catalog().require_archive()?.clone();
         let is_original = now.nodes.is_empty() || now.nodes.values().any(|it| it.is_confirmed);
@@ -103,7 +129,7 @@ impl Control {
                 "if no other copy will run again, run 'ringwood cluster set --take-over-archive'";
             return Err(Refusal::new(Check::Conflict, reason, fix).into());
         }
-        if is_outgrown {
+        if is_outgrown && !is_plan {
             folder.adopt(&now).await.map_err(failure)?;
         }
         Ok(())

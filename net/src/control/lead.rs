@@ -4,23 +4,29 @@ use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ringwood_core::catalog::call::Local;
+use ringwood_core::catalog::call::{CallError, Local};
 use ringwood_core::catalog::request::Guard;
-use ringwood_core::catalog::{Action, Change, Healer};
+use ringwood_core::catalog::{Action, Change, Check, Healer, Health, Refusal};
 use ringwood_core::id::Nanos;
 use ringwood_core::lease::{Command, Expiries};
-use ringwood_core::topology::{CATALOG_NAME, Level};
-use tokio::time::{Instant, sleep};
+use ringwood_core::topology::{CATALOG, CATALOG_NAME, Level};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::writes::Author;
 use super::{Control, LAST_BACKUP_LEASE, RETRY_PAUSE, TIMEOUT};
 use crate::clock;
+use crate::gossip::MemberState;
 use crate::security::{Principal, Tls};
+use crate::threading::lock;
 
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(20);
 /// With many leases, the pause between two scans is this many times as long as a scan.
 const EXPIRY_PAUSE_FACTOR: u32 = 100;
 const DEAD_NODE_INTERVAL: Duration = Duration::from_millis(500);
+/// How often healing asks the nodes while nothing seems wrong.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
+/// A frozen node delays an overview by this much.
+const HEALING_TIMEOUT: Duration = Duration::from_millis(300);
 /// Enough to survey the nodes. After a longer pause, the dead ones may have returned.
 const REPLACE_TIMEOUT: Nanos = Nanos::from_millis(30_000);
 
@@ -41,12 +47,15 @@ impl Control {
             let term = self.leading.get();
             let duties = async {
                 self.found().await;
-                tokio::join!(self.write_snapshots(), self.expire_leases(), self.heal())
+                // A debug build copies this large future into each caller's frame, which overflows the stack.
+                let healing = Box::pin(self.heal());
+                tokio::join!(self.write_snapshots(), self.expire_leases(), healing)
             };
             tokio::select! {
                 () = self.until(|| self.leading.get() != term) => {}
                 _ = duties => {}
             }
+            lock(&self.shared.healing).clear();
         }
     }
 
@@ -133,29 +142,64 @@ impl Control {
 
     async fn heal(&self) {
         let (mut healer, mut next_rebuild) = (Healer::default(), Instant::now());
+        let (mut health, mut next_survey, mut refusal) = (Health::default(), Instant::now(), None);
         loop {
             sleep(DEAD_NODE_INTERVAL).await;
-            let changes = healer.poll(clock::now(), &self.catalog(), &self.gossip_states());
+            let states = self.gossip_states();
+            let is_calm = lock(&self.shared.healing).is_empty()
+                && self.catalog().is_settled()
+                && (self.all_nodes().iter()).all(|it| states.get(it) == Some(&MemberState::Alive));
+            if self.catalog().rebuild_delay().is_some()
+                && (!is_calm || Instant::now() >= next_survey)
+            {
+                health = self.recent_health().await;
+                health.down = std::mem::take(&mut health.suspect);
+                // Gossip does not know a node that died before the others started.
+                let is_unseen = |it: &_| !states.contains_key(it) && !health.disks.contains_key(it);
+                (health.down).extend(self.all_nodes().into_iter().filter(is_unseen));
+                next_survey = Instant::now() + SURVEY_INTERVAL;
+            }
+            let changes = healer.poll(clock::now(), &self.catalog(), &health, &states);
+            let is_rebuild = |it: &Change| matches!(it, Change::ReplaceDead(_));
+            refusal = refusal.filter(|_| changes.iter().any(is_rebuild));
+            *lock(&self.shared.healing) = healer.waits.iter().chain(&refusal).cloned().collect();
             for change in changes {
-                let is_rebuild = matches!(change, Change::ReplaceDead(_));
-                if is_rebuild && Instant::now() < next_rebuild {
+                if is_rebuild(&change) && Instant::now() < next_rebuild {
                     continue;
-                } else if self.start_by_itself(&change).await {
+                }
+                let Err(error) = Box::pin(self.start_by_itself(&healer, &change)).await else {
+                    healer.on_changed(&self.catalog());
+                    refusal = None;
                     break;
-                } else if is_rebuild {
+                };
+                if is_rebuild(&change) {
                     // Each attempt asks all nodes, and a log without a quorum stays on its dead node.
                     next_rebuild = Instant::now() + 2 * TIMEOUT;
+                    if let CallError::Refused(it) = error {
+                        refusal =
+                            (it.check != Check::NotFound).then(|| format!("healing waits: {it}"));
+                    }
                 }
             }
         }
     }
 
-    /// Returns whether the change was made.
-    async fn start_by_itself(&self, change: &Change) -> bool {
-        // Mostly there is nothing to do, and a refused change would still be written to the catalog.
-        if self.plan(change).await.is_err() {
-            return false;
+    /// What healing waits for. Only the catalog's leader knows, so this asks the voters.
+    pub(super) async fn healing(&self) -> Vec<String> {
+        let (topology, mut waits) = (self.published(), Vec::new());
+        if topology.level >= Level::V5 && self.catalog().rebuild_delay().is_some() {
+            let voters = topology.logs[&CATALOG].voters.clone();
+            let asking = self.ask_each::<Vec<String>, _>(voters, Local::Healing, |_, answer| {
+                waits.extend(answer.into_iter().flat_map(|it| it.1));
+            });
+            let _ = timeout(HEALING_TIMEOUT, asking).await;
         }
+        waits
+    }
+
+    async fn start_by_itself(&self, healer: &Healer, change: &Change) -> Result<(), CallError> {
+        // Mostly there is nothing to do, and a refused change would still be written to the catalog.
+        self.plan(change).await?;
         let me = self
             .setup
             .security
@@ -164,7 +208,11 @@ impl Control {
         let author = Author {
             name: me.author(),
             actor: None,
-            authorise: &|| Ok(()),
+            // An operator may cancel an operation while the nodes are being asked.
+            authorise: &|| match healer.is_overruled(&self.catalog()) {
+                true => Err(Refusal::outdated()),
+                false => Ok(()),
+            },
         };
         let stamp = self.catalog().stamp(clock::now());
         let guard = Guard {
@@ -172,12 +220,10 @@ impl Control {
             deadline: stamp.now.after(REPLACE_TIMEOUT),
         };
         let changing = self.change(&author, clock::random_u64(), guard, change, None);
-        let Ok(accepted) = changing.await else {
-            return false;
-        };
+        let accepted = changing.await?;
         self.shared.repair_count.fetch_add(1, Ordering::Relaxed);
         let notices = &self.setup.notices;
         notices.report(format!("started to {}", accepted.plan.summary));
-        true
+        Ok(())
     }
 }

@@ -102,6 +102,8 @@ pub(crate) struct Shared {
     pub(crate) rack_risks: Mutex<Arc<Vec<(String, String)>>>,
     /// The changes that this node has made by itself, as the catalog's leader.
     pub(crate) repair_count: AtomicU64,
+    /// What healing waits for, while this node leads the catalog.
+    pub(crate) healing: Mutex<Vec<String>>,
     pub(crate) leaderships: Leaderships,
     pub(crate) clocks: NodeClocks,
     /// The shards bound the calls that are unanswered.
@@ -192,6 +194,7 @@ impl ControlThread {
             racks: watch::Sender::new(catalog.racks()),
             rack_risks: Mutex::new(catalog.rack_risks().into()),
             repair_count: AtomicU64::new(0),
+            healing: Mutex::default(),
             leaderships: Leaderships::default(),
             clocks: NodeClocks::new(setup.identity.node),
             listener: Mutex::default(),

@@ -121,7 +121,7 @@ impl Control {
             return self.upgrade(author, id, guard).await;
         }
         self.catch_up().await?;
-        Box::pin(self.check_archive(change)).await?;
+        Box::pin(self.check_archive(change, false)).await?;
         let health = self.health(Some(change)).await;
         let busy = |_| CallError::Unavailable("the node is busy with other changes".into());
         let _planning = timeout(TIMEOUT, self.planning.lock()).await.map_err(busy)?;

@@ -202,6 +202,12 @@ impl Observer {
         Arc::clone(&lock(&self.control.rack_risks))
     }
 
+    #[doc(hidden)]
+    #[must_use]
+    pub fn healing_wait_count(&self) -> usize {
+        lock(&self.control.healing).len()
+    }
+
     /// The rebuilds and repairs that this node has started by itself.
     #[doc(hidden)]
     #[must_use]

@@ -11,13 +11,12 @@ use ringwood_core::log::recovery;
 use ringwood_core::log::segment::{SegmentHeader, StatePlace};
 use ringwood_core::log::transactions::OpenTransaction;
 use ringwood_core::shard::{Shape, directory_tag, shard_tag};
-use ringwood_core::topology::Topology;
 
 use crate::clock;
 use crate::config::from_backup::Restored;
 pub use crate::config::from_backup::Source;
-use crate::config::{Identity, Layout, shard_directory};
-use crate::disk::{Access, Directory, DiskError, write_all};
+use crate::config::{Layout, shard_directory, writable_base};
+use crate::disk::{Access, Directory, DiskError, disk_space, write_all};
 use crate::failure::StartError;
 
 const SHAPE: Shape = Shape::STANDARD;
@@ -88,23 +87,12 @@ impl Restore {
         Ok(held.map(|(group, _)| *group).collect())
     }
 
-    /// The node in the new cluster.
+    /// The free bytes that the journals would leave for records in this directory.
     #[must_use]
-    pub fn identity(&self) -> &Identity {
-        &self.node.identity
-    }
-
-    /// The new cluster's nodes and logs.
-    #[must_use]
-    pub fn topology(&self) -> &Topology {
-        self.node.catalog.topology()
-    }
-
-    /// The free bytes that the journals leave for records.
-    pub fn room(&self) -> Result<u64, DiskError> {
+    pub fn room(dir: &Path, shard_count: u16) -> Option<u64> {
         let journal_size = u64::from(SHAPE.ring.file_count) * SHAPE.ring.file_size;
-        let free_size = self.root.space()?.free_size;
-        Ok(free_size.saturating_sub(self.checkpoints.len() as u64 * journal_size))
+        let (free_size, _) = disk_space(&writable_base(dir).ok()?)?;
+        Some(free_size.saturating_sub(u64::from(shard_count) * journal_size))
     }
 
     /// Begins a log whose first block starts at `first_offset`, and whose blocks take about `size` bytes.

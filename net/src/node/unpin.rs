@@ -18,6 +18,12 @@ use crate::shards::launch::created_count;
 /// # Errors
 /// If the node is running, the voter is unknown, or the pins file is unusable. Retrying is safe.
 pub fn unpin(dir: &Path, name: &str) -> Result<bool, StartError> {
+    unpin_unless(dir, name, false)
+}
+
+/// As [`unpin`]. A dry run leaves out the writes.
+#[doc(hidden)]
+pub fn unpin_unless(dir: &Path, name: &str, is_dry_run: bool) -> Result<bool, StartError> {
     let (identity, placement) = (Identity::read(dir)?, Founding::read(dir)?.placement);
     let Some(voter) = identity.voters.iter().find(|voter| voter.name == name) else {
         let names: Vec<&str> = identity.voters.iter().map(|at| at.name.as_str()).collect();
@@ -35,16 +41,18 @@ pub fn unpin(dir: &Path, name: &str) -> Result<bool, StartError> {
         let child = shard_directory(shard)
             .map(|name| directory.child(&name))
             .transpose()?;
-        was_pinned |= unpin_shard(
-            child.as_ref().unwrap_or(&directory),
-            shard_tag(tag, shard),
-            voter.id,
-        )?;
+        let home = child.as_ref().unwrap_or(&directory);
+        was_pinned |= unpin_shard(home, shard_tag(tag, shard), voter.id, is_dry_run)?;
     }
     Ok(was_pinned)
 }
 
-fn unpin_shard(directory: &Directory, tag: u32, voter: NodeId) -> Result<bool, StartError> {
+fn unpin_shard(
+    directory: &Directory,
+    tag: u32,
+    voter: NodeId,
+    is_dry_run: bool,
+) -> Result<bool, StartError> {
     let file = directory.open_pins()?;
     let path = directory.path().join("pins");
     let failed = |error| {
@@ -61,7 +69,7 @@ fn unpin_shard(directory: &Directory, tag: u32, voter: NodeId) -> Result<bool, S
     if !pins.unpin(|node| node == voter) {
         return Ok(false);
     }
-    while let Some((at, bytes)) = pins.next_write() {
+    while !is_dry_run && let Some((at, bytes)) = pins.next_write() {
         let mut done = 0;
         while done < SECTOR_SIZE {
             done += rustix::io::pwrite(&file, &bytes[done..], at + done as u64)

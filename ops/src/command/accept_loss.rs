@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use ringwood_core::catalog::access::{Resource, Right};
 use ringwood_core::topology::{CATALOG_NAME, Level, kept_name};
 use ringwood_net::client::admin::Change;
 use ringwood_net::client::{Client, FetchError, ReplicaState};
@@ -13,7 +14,7 @@ use ringwood_ops::remote::connect;
 use ringwood_ops::remote::survey::{Log, Survey, lacks_quorum};
 use serde::Serialize;
 
-use crate::command::unasked::{Unasked, print_steps};
+use crate::command::unasked::{Unasked, print_steps, require};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// This many of the longest names fit in one request.
@@ -84,6 +85,9 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         .collect();
     validate(&survey, &stuck)?;
     if args.flags.dry_run {
+        for log in &stuck {
+            require(&client, Right::Admin, Resource::Log, log).await?;
+        }
         let step = |log: &Log| {
             let end = log
                 .end_offset

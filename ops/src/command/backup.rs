@@ -285,9 +285,10 @@ async fn restore_log(
     global: &Global,
 ) -> Result<Exit, Failure> {
     let mut targets = import::select(backup, name, new_name)?;
+    let client = connect(global).await?;
+    let size = import::restore(&client, backup, &mut targets, &mut warnings, flags.dry_run).await?;
+    warn(&warnings);
     if flags.dry_run {
-        warn(&warnings);
-        let client = connect(global).await?;
         let step = |it: &import::Target<'_>| {
             let (name, copy) = (&it.name, &backup.manifest.logs[&it.group]);
             let kept = backup.catalog.topology().logs[&it.group].kept;
@@ -295,16 +296,11 @@ async fn restore_log(
             let records = format!("the records below offset {}, {}", copy.end, show(size));
             match client.log_id(name) {
                 None => format!("create {name} with {records}"),
-                Some(_) => format!(
-                    "continue {name} with {records}, if its restore was interrupted; otherwise refuse it, because it exists"
-                ),
+                Some(_) => format!("continue {name} with {records}"),
             }
         };
         return print_steps(global, &Vec::from_iter(targets.iter().map(step)));
     }
-    let size =
-        import::restore(&connect(global).await?, backup, &mut targets, &mut warnings).await?;
-    warn(&warnings);
     let id = backup.id();
     let logs = targets.iter().map(
         |it| json!({ "name": it.name, "end_offset": Wide(backup.manifest.logs[&it.group].end) }),
@@ -386,42 +382,30 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
         error => refusal::of_start(error),
     };
     let disk_failure = |error| refusal::of_disk(&error);
-    if args.flags.dry_run {
-        let held = Restore::plan(&args.dir, &layout, shard_count, source).map_err(failure)?;
-        let size = show(
-            held.iter()
-                .filter_map(|it| manifest.logs.get(it))
-                .map(|it| it.size())
-                .sum(),
-        );
-        warn(&warnings);
-        let (node, dir) = (&layout.node, args.dir.display());
-        return print_steps(
-            global,
-            &[format!(
-                "create {node} in {dir}, with {size} from backup {id}"
-            )],
-        );
-    }
-    let mut node = Restore::begin(&args.dir, &layout, shard_count, source).map_err(failure)?;
-    let (me, logs) = (node.identity().node, &node.topology().logs);
-    let held = manifest
-        .logs
+    let groups = Restore::plan(&args.dir, &layout, shard_count, source).map_err(failure)?;
+    let held = groups
         .iter()
-        .filter(|(it, _)| logs[it].voters.contains(&me) && logs[it].restoring.is_none());
-    let held = Vec::from_iter(held);
+        .filter_map(|it| manifest.logs.get_key_value(it));
+    let (held, dir) = (Vec::from_iter(held), args.dir.display());
     held.iter().try_for_each(|(it, _)| backup.check(**it))?;
-    let (size, dir) = (
-        held.iter().map(|(_, it)| it.size()).sum(),
-        args.dir.display(),
-    );
-    let room = node.room().map_err(disk_failure)?;
-    if size >= room {
+    let size = held.iter().map(|(_, it)| it.size()).sum();
+    let begin = || Restore::begin(&args.dir, &layout, shard_count, source).map_err(failure);
+    let node = (!args.flags.dry_run).then(begin).transpose()?;
+    // An unfinished restore gives its space back only when the next one begins.
+    let is_cleared = node.is_some() || ringwood_net::config::is_unused(&args.dir).unwrap_or(true);
+    if let Some(room) = Restore::room(&args.dir, shard_count).filter(|it| is_cleared && size >= *it)
+    {
         let (size, room) = (show(size), show(room));
         let cause = format!("{dir} has room for {room} beside the journals, and needs {size}");
         return Err(Failure::new(Exit::Refused, cause)
             .fix("use a larger disk or more nodes, or --defer the tiered logs"));
     }
+    let Some(mut node) = node else {
+        warn(&warnings);
+        let (node, size) = (&layout.node, show(size));
+        let step = format!("create {node} in {dir}, with {size} from backup {id}");
+        return print_steps(global, &[step]);
+    };
     let mut objects = backup.read(held.iter().map(|(group, _)| **group).collect(), 0);
     for &(group, copy) in &held {
         let mut log = node

@@ -94,7 +94,9 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             if flags.dry_run {
                 authority.check_is_new()?;
                 let files = [CA_FILE, CA_KEY_FILE, GOSSIP_KEY_FILE, &admin[0], &admin[1]];
-                return print_steps(global, &files.map(|it| writing(&dir.join(it))));
+                let steps: Result<Vec<_>, _> =
+                    files.iter().map(|it| writing(&dir.join(it))).collect();
+                return print_steps(global, &steps?);
             }
             authority.create(valid_for)?;
             let admin = authority.issue(Subject::User(FIRST_ADMIN), valid_for.min(YEAR))?;
@@ -129,19 +131,16 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 )
                 .fix("add --force to renew it"));
             }
+            let subject = match is_node {
+                true => Subject::Node(&name, host),
+                false => Subject::User(&name),
+            };
             if flags.dry_run {
-                authority.check_issuer()?;
-                return print_steps(global, &files.map(|it| writing(&it)));
+                authority.check_issue(subject, valid_for)?;
+                return print_steps(global, &[writing(&files[0])?, writing(&files[1])?]);
             }
             let old = certificates::read(&path);
-            authority.issue(
-                if is_node {
-                    Subject::Node(&name, host)
-                } else {
-                    Subject::User(&name)
-                },
-                valid_for,
-            )?;
+            authority.issue(subject, valid_for)?;
             let _ = output::print(&format!(
                 "{}: created {name}.crt and {name}.key\n",
                 dir.display()

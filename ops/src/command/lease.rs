@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ringwood_net::client::lease::{LeaseError, LeaseInfo, LeaseRefusal, Owner};
+use ringwood_core::catalog::access::{Resource, Right};
+use ringwood_net::client::lease::{LeaseError, LeaseInfo, LeaseRefusal, Owner, acquire};
 use ringwood_net::client::{CatalogError, Client};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
@@ -13,7 +14,7 @@ use ringwood_ops::remote::connect;
 use serde_json::{Value, json};
 
 use super::admin::print;
-use super::unasked::{Unasked, print_steps};
+use super::unasked::{Unasked, print_steps, require};
 
 /// Acquire, renew and release leases, which carry fencing tokens
 #[derive(Debug, clap::Args)]
@@ -73,6 +74,7 @@ struct Held {
 
 impl Held {
     async fn find(&self, client: &Client) -> Result<LeaseInfo, Failure> {
+        require(client, Right::Append, Resource::Lease, &self.name).await?;
         let is_meant = |it: &LeaseInfo| {
             it.name == self.name
                 && self.token.is_none_or(|token| token == it.token)
@@ -105,8 +107,11 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             name,
             holder,
             flags,
-            ..
+            ttl,
         } if flags.dry_run => {
+            let checked = acquire(&name, 0, &holder, ttl, false).check();
+            checked.map_err(|it| failure(LeaseError::Refused(it)))?;
+            require(&client, Right::Append, Resource::Lease, &name).await?;
             let leases = client.leases().await.map_err(failure)?;
             return match leases.iter().find(|it| it.name == name) {
                 None => print_steps(

@@ -71,6 +71,7 @@ pub(crate) fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         Subcommand::Delete { name, flags } => {
             let path = profile::path(&name);
             if flags.dry_run && path.exists() {
+                writing(&path)?;
                 return print_steps(global, &[format!("delete {}", path.display())]);
             }
             std::fs::remove_file(&path)
@@ -90,10 +91,11 @@ fn choose(name: Option<&str>, flags: Unasked, global: &Global) -> Result<Exit, F
         return Ok(Exit::Usage);
     }
     let shown = name.map_or("no profile".into(), |it| format!("profile {it}"));
+    let path = profile::choice_path();
     if flags.dry_run {
+        writing(&path)?;
         return print_steps(global, &[format!("use {shown}")]);
     }
-    let path = profile::choice_path();
     write(&path, name.unwrap_or_default()).map_err(|error| refused(&path, &error))?;
     output::message(format!("using {shown}"));
     if profile::selected().as_deref() != name {
@@ -144,7 +146,7 @@ fn save(name: &str, replaces: bool, flags: Unasked, global: &Global) -> Result<E
             .fix("edit the file, or add --force to replace it"));
     }
     if flags.dry_run {
-        return print_steps(global, &[writing(&path)]);
+        return print_steps(global, &[writing(&path)?]);
     }
     write(&path, &text).map_err(|error| {
         refused(&path, &error)

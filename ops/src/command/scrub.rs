@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ringwood_core::catalog::access::{Resource, Right};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
 use ringwood_ops::cli::output::{self, Output};
@@ -11,7 +12,7 @@ use ringwood_ops::remote::survey::{Node, Scrub, Survey};
 use serde::Serialize;
 
 use super::status::scrub_cell;
-use super::unasked::{Unasked, print_steps};
+use super::unasked::{Unasked, print_steps, require};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -54,6 +55,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let client = connect::open(global).await?;
     if args.flags.dry_run {
+        require(&client, Right::Admin, Resource::Cluster, "").await?;
         let nodes = connect::survey(&client).await.nodes;
         let steps = (nodes.iter().filter(|it| it.reachable))
             .map(|it| format!("read all data of {}, and repair its damage", it.name));

@@ -2,8 +2,12 @@
 
 use std::path::Path;
 
+use ringwood_core::catalog::access::{Resource, Right};
+use ringwood_net::Client;
+use ringwood_net::config::writable_base;
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
+use ringwood_ops::remote::connect::catalog_failure;
 use serde_json::json;
 
 use super::admin::print;
@@ -29,8 +33,20 @@ pub(crate) fn print_steps(global: &Global, steps: &[String]) -> Result<Exit, Fai
     )
 }
 
-/// The step that writes a file.
-pub(crate) fn writing(path: &Path) -> String {
+/// The step that writes a file. It fails if the file's directory cannot be written.
+pub(crate) fn writing(path: &Path) -> Result<String, Failure> {
+    writable_base(&path.with_file_name("."))
+        .map_err(|it| Failure::new(Exit::Refused, format!("{}: {it}", path.display())))?;
     let verb = if path.exists() { "replace" } else { "create" };
-    format!("{verb} {}", path.display())
+    Ok(format!("{verb} {}", path.display()))
+}
+
+/// Fails as the real command does without this right.
+pub(crate) async fn require(
+    client: &Client,
+    right: Right,
+    on: Resource,
+    name: &str,
+) -> Result<(), Failure> {
+    (client.denial(right, on, name).await).map_or(Ok(()), |it| Err(catalog_failure(it)))
 }

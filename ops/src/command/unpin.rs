@@ -43,21 +43,15 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (dir, node) = (&args.dir, &args.node);
+    let was_pinned =
+        ringwood_net::unpin_unless(dir, node, args.flags.dry_run).map_err(refusal::of_start)?;
+    let dir = dir.display();
     if args.flags.dry_run {
-        let identity =
-            ringwood_net::config::Identity::read(dir).map_err(|it| refusal::of_config(&it))?;
-        if identity.voters.iter().all(|it| it.name != *node) {
-            let cause = format!("cluster {} has no node {node}", identity.cluster_name);
-            return Err(Failure::new(Exit::Refused, cause));
-        }
-        let me = identity.node_name;
         let step = format!(
-            "let {me} accept any data directory as {node}; records that only {node} has stored are then lost"
+            "let the node in {dir} accept any data directory as {node}; records that only {node} has stored are then lost"
         );
         return print_steps(global, &[step]);
     }
-    let was_pinned = ringwood_net::unpin(dir, node).map_err(refusal::of_start)?;
-    let dir = dir.display();
     let text = match was_pinned {
         true => format!("{dir}: unpinned {node}; its next data directory will be accepted\n"),
         false => format!("{dir}: {node} was not pinned\n"),

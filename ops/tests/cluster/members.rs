@@ -227,6 +227,12 @@ fn a_stuck_operation_blocks_others_survives_restarts_and_can_be_cancelled() {
         ["active", "active", "active", "joining"]
     );
 
+    let plan = "member replace n2 n4 --dry-run";
+    fleet.fails(5, plan, "cannot use n4");
+    std::fs::remove_dir(&blocker).unwrap();
+    eventually("n4 works again", || fleet.succeeds(plan));
+    std::fs::remove_file(&blocker).unwrap();
+    std::fs::create_dir(&blocker).unwrap();
     fleet.run("member replace n2 n4 --yes");
     for name in ["n1", "n2", "n3"] {
         fleet.kill(name);

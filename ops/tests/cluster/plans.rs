@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use ringwood_testing::{Fleet, feed, stderr, succeed, unused_address};
+use ringwood_testing::{Fleet, eventually, feed, stderr, succeed, unused_address};
 use serde_json::Value;
 
 #[track_caller]
@@ -38,6 +38,11 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
     fleet.run("backup create copy");
     fleet.run("topic create t -p 2");
     let join = fleet.join_args("new", "n2", &unused_address());
+    let archive = fleet.dir("archive");
+    let set = format!(
+        "cluster set --heal-after 1h --archive-grace 1h --archive {}",
+        archive.display()
+    );
     for args in [
         &join,
         "init new --cluster d --node n --voters n=127.0.0.1:1",
@@ -55,7 +60,8 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
         "log accept-loss a",
         "user password bob",
         "lease release l --holder me",
-        "unpin n1 --node n1",
+        "backup restore-log copy a --as b",
+        &set,
     ] {
         assert_says(
             &fleet,
@@ -69,12 +75,33 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
     assert_eq!([&log["first_offset"], &log["end_offset"]], ["0", "100"]);
     assert!(!fleet.dir("new").exists() && !fleet.run("lease list").contains("you"));
     assert_eq!(fleet.members("name"), ["n1"]);
-    fleet.fails(5, "lease acquire l --holder you --dry-run", "held by me");
-    fleet.fails(
-        5,
-        "init n1 --cluster d --node n --voters n=127.0.0.1:1 --dry-run",
-        "not empty",
-    );
+    assert_eq!(fs::read_dir(archive).unwrap().count(), 0);
+    fleet.run("cert init");
+    #[rustfmt::skip]
+    let refused = [
+        (5, "lease acquire l --holder you", "held by me"),
+        (2, "lease acquire m --holder you --ttl 1ms", "TTL"),
+        (5, "init n1 --cluster d --node n --voters n=127.0.0.1:1", "not empty"),
+        (5, "init n1/lock/x --cluster d --node n --voters n=127.0.0.1:1", "n1/lock/x"),
+        (5, "cert init --dir n1/lock/x", "Not a directory"),
+        (5, "cert issue --user ca --force", "the cluster's own"),
+        (5, "backup create n1/lock/x", "Not a directory"),
+        (5, "backup restore-log copy a", "exists"),
+        (5, "topic produce t -p 2", "no partition 2"),
+        (5, "unpin n1 --node n1", "in use"),
+        (5, "cluster set --heal-after 1h --archive /dev/null/x", "cannot use the archive"),
+        (5, "cluster set --heal-after 1h --archive-grace 1h", "no archive"),
+    ];
+    for (code, args, words) in refused {
+        fleet.fails(code, &format!("{args} --dry-run"), words);
+        fleet.fails(code, args, words);
+    }
+    assert_says(&fleet, "cluster show", "heal-after: off");
+    fleet.run(&set);
+    assert_says(&fleet, "cluster show", "archive-grace: 1h");
+    let off = "cluster set --replace-dead-after off";
+    assert_says(&fleet, off, "down for 3600s");
+    assert_says(&fleet, &format!("{off} --heal-after off"), "1. never move");
 
     fleet.feed("topic produce t -p 0", "1\n2\n3\n");
     fleet.feed("topic produce t -p 1", "4\n");
@@ -97,27 +124,30 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
 }
 
 #[test]
-fn one_replica_moves_by_node_names() {
-    let fleet = Fleet::start(2, "--logs a");
-    fleet.change("log create b --replicas 1");
-    fleet.feed("append b", "kept\n");
-    let holder = || fleet.json("log list")["logs"][1]["replicas"][0].clone();
-    let (from, to) = if holder() == "n1" {
-        ("n1", "n2")
-    } else {
-        ("n2", "n1")
-    };
-    fleet.fails(
-        5,
-        "log move a --from n1 --to n2",
-        "n2 has a replica of a already",
-    );
-    fleet.fails(5, "log move b --from n1 --to n9", "n9 is not a member");
+fn one_replica_moves_and_status_says_why_it_is_not_rebuilt() {
+    let mut fleet = Fleet::start(1, "--logs a");
+    fleet.feed("append a", "kept\n");
+    fleet.join("n2", "");
+    fleet.change("member add n2");
+    fleet.fails(5, "log move a --from n1 --to n1", "of a already");
+    fleet.fails(5, "log move a --from n1 --to n9", "n9 is not a member");
     for _ in 0..2 {
-        fleet.change(&format!("log move b --from {from} --to {to}"));
-        assert_eq!(holder(), to);
+        fleet.change("log move a --from n1 --to n2");
+        let log = &fleet.json("log list")["logs"][0];
+        assert!(log["replicas"][0] == "n2" && log["wanted_replicas"] == 3);
     }
-    fleet.await_records("b", "kept\n");
+    fleet.await_records("a", "kept\n");
+    fleet.kill("n2");
+    for (delay, wait) in [
+        ("1h", " s for n2, "),
+        ("1s", "healing waits: there is no live"),
+    ] {
+        fleet.run(&format!("cluster set --replace-dead-after {delay}"));
+        eventually(wait, || {
+            let status = feed(&mut fleet.command("status"), b"");
+            String::from_utf8_lossy(&status.stdout).contains(wait)
+        });
+    }
 }
 
 #[test]

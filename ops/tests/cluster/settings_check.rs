@@ -80,6 +80,11 @@ fn the_check_finds_mistakes_changes_nothing_and_works_beside_the_node() {
     for (flags, code, expected) in cases {
         check(&fleet, flags, code, expected);
     }
+    let path = fleet.dir("n1/node.toml");
+    let text = fs::read_to_string(&path).unwrap();
+    fs::write(&path, text.replace(&format!("{own}\""), &own)).unwrap();
+    check(&fleet, "", 5, "node.toml");
+    fs::write(&path, text).unwrap();
     fleet.tls = Some("admin".into());
     fleet.await_health();
 }

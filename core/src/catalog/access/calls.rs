@@ -111,7 +111,8 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
         | Request::AclsAndQuotas
         | Request::Users => vec![Need::Status],
         Request::Plan(Some(change)) | Request::Apply { change, .. } => change_needs(change),
-        Request::BalanceLeaders => vec![Need::Admin],
+        Request::BalanceLeaders | Request::CheckRight(_, Resource::Cluster, _) => vec![Need::Admin],
+        Request::CheckRight(right, resource, name) => vec![Need::On(*right, *resource, name)],
         Request::Lease { command, .. } => lease_needs(command),
         Request::WatchLease { name, .. } => vec![Need::On(Right::Read, Resource::Lease, name)],
         Request::Local(Local::Timings) => vec![Need::Status],
@@ -134,6 +135,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             | Local::FindMarker(..)
             | Local::FindObject(..)
             | Local::RunAge
+            | Local::Healing
             | Local::MarkLevel(_)
             | Local::LatestLevel
             | Local::BalanceLeaders,
@@ -162,6 +164,8 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         | Change::ReplaceMember { .. }
         | Change::BalanceReplicas
         | Change::Reassign(_)
+        | Change::MoveReplica(..)
+        | Change::Several(_)
         | Change::SetAddress { .. }
         | Change::Drain(_)
         | Change::Undrain(_)

@@ -386,6 +386,8 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         ),
         (json!({"replace_dead": [1]}), "node"),
         (json!({"heal": [1]}), "node"),
+        (json!({"several": []}), ADMINS),
+        (json!({"move_replica": ["a", 1, 2]}), ADMINS),
         (json!({"heal_after": null}), ADMINS),
         (json!({"rebuild_members": ["n"]}), ADMINS),
     ];
@@ -401,6 +403,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("latest_level"), "node"),
         (json!({"probe_archive": ["/a", 1]}), "node"),
         (json!({"find_object": ["/a", "b", 1]}), "node"),
+        (json!("healing"), "node"),
         (json!("run_age"), "node"),
         (json!({"find_marker": ["/a", 1, 2]}), "node"),
         (
@@ -430,6 +433,10 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!({"safe_to_stop": "n"}), KNOWN),
         (json!({"safe_to_stop_all": ["n"]}), KNOWN),
         (json!("balance_leaders"), ADMINS),
+        (
+            json!({"check_right": ["admin", "log", "?"]}),
+            "all admin node",
+        ),
         (json!("leases"), KNOWN),
         (json!({"leases_with_prefix": "app"}), KNOWN),
         (json!("acls_and_quotas"), KNOWN),

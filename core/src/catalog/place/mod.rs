@@ -9,7 +9,7 @@
 //! 5. The nodes have equally many replicas.
 //! 6. Few bytes are copied.
 //!
-//! A node that is down or has no room cannot take a copy. A drained or suspect node gets a replica only
+//! A node that is unfit or has no room cannot take a copy. A drained or suspect node gets a replica only
 //! for the sake of the first two points, or if there is no other. Ties are broken by id, so logs tend
 //! to share the same sets of nodes. That keeps links few, and makes it unlikely that two failures hit
 //! one log.
@@ -152,6 +152,12 @@ impl<'a> Placer<'a> {
         }
         placer.nodes.rank();
         placer
+    }
+
+    /// For moves that no operator has seen: no copy leaves a disk nearly full.
+    pub(super) fn with_reserve(mut self) -> Self {
+        self.nodes.keeps_reserve = true;
+        self
     }
 
     fn push(&mut self, name: &'a str, mut log: Draft) -> usize {

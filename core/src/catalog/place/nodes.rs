@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Draft, SIZE_MAX, Set};
 use crate::catalog::racks::rack_limit;
-use crate::catalog::{Catalog, Disk, Health};
+use crate::catalog::{Catalog, Disk, Duty, Health, Obstacle};
 use crate::id::NodeId;
 use crate::topology::CATALOG;
 
@@ -17,6 +17,7 @@ const SUSPECT: u8 = 2;
 pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) is_candidate: bool,
+    /// It can take no replica, for a reason other than space.
     pub(super) is_down: bool,
     /// 0, [`DRAINED`] or [`SUSPECT`].
     pub(super) penalty: u8,
@@ -145,6 +146,8 @@ pub(super) struct Nodes {
     /// All members, by id.
     pub(super) all: Vec<Node>,
     pub(super) candidate_count: usize,
+    /// No copy may leave a disk nearly full.
+    pub(super) keeps_reserve: bool,
     /// For logs without weight, and for the others.
     rankings: [Ranking; 2],
 }
@@ -157,12 +160,16 @@ impl Nodes {
     ) -> Self {
         let (mut racks, mut all) = (BTreeMap::from([("", NO_RACK)]), Vec::new());
         for (&id, member) in &catalog.members {
-            let (rack_count, disk) = (racks.len(), health.disks.get(&id).copied());
+            let (rack_count, mut disk) = (racks.len(), health.disks.get(&id).copied());
+            let mut obstacle = health.judge(id, Duty::Hold).err();
+            if obstacle.take_if(|it| *it == Obstacle::DiskFull).is_some() {
+                disk = Some(Disk::new(0, disk.map_or(0, |it| it.size)));
+            }
             all.push(Node {
                 id,
                 is_candidate: is_candidate(id),
-                is_down: health.down.contains(&id),
-                penalty: match health.suspect.contains(&id) {
+                is_down: obstacle.is_some(),
+                penalty: match health.is_doubtful(id) {
                     true => SUSPECT,
                     false => DRAINED * u8::from(member.is_drained),
                 },
@@ -179,6 +186,7 @@ impl Nodes {
         };
         Self {
             candidate_count: all.iter().filter(|it| it.is_candidate).count(),
+            keeps_reserve: false,
             rankings: [ranking(), ranking()],
             all,
         }
@@ -234,7 +242,11 @@ impl Nodes {
     /// Whether it is up, and has room for the log.
     pub(super) fn can_take(&self, at: usize, log: &Draft) -> bool {
         let node = &self.all[at];
-        let has_room = |it: Disk| it.has_room_for(node.incoming + log.copy_size(at));
+        let bytes = node.incoming + log.copy_size(at);
+        let has_room = |it: Disk| match self.keeps_reserve {
+            true => !it.after(bytes).is_nearly_full(),
+            false => it.has_room_for(bytes),
+        };
         !node.is_down && (log.origin.contains(&at) || node.disk.is_none_or(has_room))
     }
 

@@ -1,4 +1,4 @@
-//! Plans for logs whose nodes a Kafka client chooses.
+//! Plans for logs whose nodes a Kafka client or an operator chooses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,17 +62,10 @@ impl Planner<'_> {
     ) -> Result<Edit, Refusal> {
         let catalog = self.catalog;
         catalog.require_level(Level::V3, "reassignments")?;
-        if !catalog
-            .running
-            .as_ref()
-            .is_some_and(|it| it.is_reassignment)
-        {
-            self.require_idle()?;
-        }
         let groups = self.find_logs(&Vec::from_iter(assignments.keys().cloned()))?;
         let (mut placer, roster) = (Placer::new(catalog, self.health, &[], &[]), self.roster());
-        let (mut logs, mut affected) = (Vec::new(), BTreeSet::<GroupId>::new());
-        for group in groups {
+        let mut logs = Vec::new();
+        for &group in &groups {
             let log = &catalog.topology.logs[&group];
             let nodes = &assignments[&log.name];
             let voters = match &log.reassignment {
@@ -92,12 +85,56 @@ impl Planner<'_> {
             };
             placer.set(group, &voters);
             logs.push((group, roster.positions(nodes)));
-            affected.extend(log.kept.into_iter().chain([group]));
         }
         self.plan.summary = format!("reassign {}", listed(assignments.keys()));
+        self.join_reassignments(&placer, groups, logs)
+    }
+
+    pub(super) fn move_replica(
+        &mut self,
+        name: &str,
+        from: NodeId,
+        to: NodeId,
+    ) -> Result<Edit, Refusal> {
+        let (catalog, groups) = (self.catalog, self.find_logs(&[name.to_owned()])?);
+        let group = *groups.first().expect("it was found");
+        let mut placer = Placer::new(catalog, self.health, &[], &[]);
+        let (log, voters) = (&catalog.topology.logs[&group], placer.voters(group));
+        if log.reassignment.is_some() || !voters.contains(&from) {
+            let (reason, fix) = (format!("{name} is being moved"), "see 'ringwood op list'");
+            return Err(Refusal::new(Check::Conflict, reason, fix));
+        }
+        let swap = |node: &NodeId| if *node == from { to } else { *node };
+        let voters = Vec::from_iter(voters.iter().map(swap));
+        self.check_assignment(name, &voters)?;
+        placer.set(group, &voters);
+        // An assignment follows the replica. Storing it also sets the wanted count, which must stay.
+        let mut logs = Vec::new();
+        if log.assigned.contains(&from) && log.wanted == Some(voters.len() as u8) {
+            let nodes = Vec::from_iter(log.declared_replicas(None).iter().map(swap));
+            logs.push((group, self.roster().positions(&nodes)));
+        }
+        let [from, to] = [from, to].map(|it| catalog.topology.name_of(it));
+        self.plan.summary = format!("move the replica of {name} from {from} to {to}");
+        self.join_reassignments(&placer, groups, logs)
+    }
+
+    /// Moves the `affected` logs as drafted. `logs` are their new assignments.
+    fn join_reassignments(
+        &mut self,
+        placer: &Placer<'_>,
+        mut affected: BTreeSet<GroupId>,
+        logs: Vec<(GroupId, Vec<u16>)>,
+    ) -> Result<Edit, Refusal> {
+        let (catalog, roster) = (self.catalog, self.roster());
+        if !(catalog.running.as_ref()).is_some_and(|it| it.is_reassignment) {
+            self.require_idle()?;
+        }
+        let kept = |it: &GroupId| catalog.topology.logs[it].kept;
+        affected.extend(Vec::from_iter(affected.iter().filter_map(kept)));
         let mut targets = placer.targets();
         targets.retain(|group, _| affected.contains(group));
-        let mut moves = self.moves(&placer, targets.clone(), Vec::new(), Vec::new())?;
+        let mut moves = self.moves(placer, targets.clone(), Vec::new(), Vec::new())?;
         // The others have their voters now, but an earlier reassignment may be about to move them.
         for (group, ..) in &moves.targets {
             targets.remove(group);

@@ -196,7 +196,7 @@ impl Planner<'_> {
         let mut groups = placer.sorted(self.catalog.logs_on(&leaving));
         groups.retain(|group| *group != CATALOG);
         // A lost log must not keep the others from being repaired.
-        let is_repair = leaving.iter().all(|it| self.health.down.contains(it));
+        let is_repair = leaving.iter().all(|it| self.has_failed(*it));
         let is_lost = |group: &mut GroupId| is_repair && !placer.can_move(*group);
         let lost = Vec::from_iter(groups.extract_if(.., is_lost));
         for group in groups {

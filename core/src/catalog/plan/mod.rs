@@ -13,7 +13,8 @@ use super::disk::{SPARE_SIZE, shown};
 use super::entry::{Moves, Roster};
 use super::place::Placer;
 use super::{
-    Action, Catalog, Change, Check, Edit, Health, Plan, Racks, Refusal, SettingChanges, Tolerance,
+    Action, Catalog, Change, Check, Duty, Edit, Health, Plan, Racks, Refusal, SettingChanges,
+    Tolerance,
 };
 use crate::id::{GroupId, NodeId};
 use crate::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SHARD_COUNT_MAX};
@@ -63,6 +64,8 @@ impl Catalog {
                 planner.create_logs(names, options, settings, Some(nodes))
             }
             Change::Reassign(assignments) => planner.reassign(assignments),
+            Change::MoveReplica(log, from, to) => planner.move_replica(log, *from, *to),
+            Change::Several(changes) => planner.set_several(changes),
             Change::AlterTopic(names, options, settings) => {
                 planner.alter_logs(names, options, settings)
             }
@@ -192,6 +195,18 @@ impl Planner<'_> {
         )
     }
 
+    /// Whether the node is of no more use to a log than a dead one.
+    fn has_failed(&self, node: NodeId) -> bool {
+        self.health.judge(node, Duty::Vote).is_err()
+    }
+
+    /// Describes those of the nodes that can take no replica now.
+    fn unfit<'n>(&self, nodes: impl Iterator<Item = &'n NodeId>) -> Vec<String> {
+        let judged = nodes.filter_map(|it| Some((*it, self.health.judge(*it, Duty::Hold).err()?)));
+        let described = judged.map(|(node, it)| self.catalog.explain(node, &it));
+        described.take(LISTED_NODE_COUNT_MAX).collect()
+    }
+
     fn require_idle(&self) -> Result<(), Refusal> {
         let Some(running) = self.catalog.running() else {
             return Ok(());
@@ -227,13 +242,13 @@ impl Planner<'_> {
         let voters = placer.resized(group, count, preferred);
         if voters.len() < count {
             let reason = format!(
-                "log {name} needs another node, but {} is down",
-                self.catalog.names(&self.health.down)
+                "log {name} needs another node, and cannot use {}",
+                self.unfit(self.catalog.members.keys()).join(", or ")
             );
             return Err(Refusal::new(
                 Check::Unreachable,
                 reason,
-                "start that node, or add another",
+                "start or repair that node, or add another",
             ));
         }
         placer.set(group, &voters);
@@ -313,6 +328,9 @@ impl Planner<'_> {
             let fix =
                 "add space there, use a node with a larger disk, or trim or delete logs first";
             self.require_room(*node, bytes, &described(groups), fix)?;
+        }
+        for node in self.unfit(copies.keys()) {
+            self.plan.warnings.push(format!("it will wait for {node}"));
         }
         if copies.len() > LISTED_NODE_COUNT_MAX {
             let count = copies.values().map(Vec::len).sum();
@@ -413,6 +431,36 @@ impl Planner<'_> {
         })
     }
 
+    /// Plans each change on the result of those before it.
+    fn set_several(&mut self, changes: &[Change]) -> Result<Edit, Refusal> {
+        self.catalog.require_level(Level::V5, "combined settings")?;
+        let (mut draft, mut edits, mut summaries) = (self.catalog.clone(), Vec::new(), Vec::new());
+        let is_delay =
+            |it: &Change| matches!(it, Change::HealAfter(_) | Change::ReplaceDeadAfter(_));
+        for change in changes {
+            let (plan, action) = draft.plan(change, self.health)?;
+            match action {
+                Some(Action::Edit { edit, .. }) if draft.set(edit.clone()).is_ok() => {
+                    edits.push(edit)
+                }
+                _ => {
+                    let reason = format!("'{}' is not a setting", plan.summary);
+                    return Err(Refusal::new(Check::Invalid, reason, "send it by itself"));
+                }
+            }
+            summaries.push(plan.summary);
+            self.plan.warnings.extend(plan.warnings);
+            if !is_delay(change) {
+                self.plan.steps.extend(plan.steps);
+            }
+        }
+        if changes.iter().any(is_delay) {
+            self.describe_delays(draft.replace_dead_after_ms, draft.heal_after_ms);
+        }
+        self.plan.summary = summaries.join("; ");
+        Ok(Edit::Several(edits))
+    }
+
     fn set_shards(&mut self, shard_count: u16) -> Result<Edit, Refusal> {
         let current = self.catalog.topology.shard_count;
         if !(current..=SHARD_COUNT_MAX as u16).contains(&shard_count) {
@@ -445,10 +493,10 @@ impl Planner<'_> {
     fn set_dead_delay(&mut self, delay: Option<std::time::Duration>) -> Result<Edit, Refusal> {
         let millis = delay_millis(delay)?;
         self.plan.summary = match delay {
-            Some(delay) => format!("rebuild the replicas of nodes that are dead for {delay:?}"),
-            None => "never rebuild the replicas of dead nodes automatically".into(),
+            Some(delay) => format!("set --replace-dead-after to {delay:?}"),
+            None => "turn --replace-dead-after off".into(),
         };
-        self.step("store the setting in the catalog");
+        self.describe_delays(millis, self.catalog.heal_after_ms);
         Ok(Edit::Settings {
             shard_count: self.catalog.topology.shard_count,
             replace_dead_after_ms: millis,
@@ -499,6 +547,11 @@ impl Planner<'_> {
             "keep or restore the old voters of {}",
             counted(running.logs_total - running.logs_done, "log")
         ));
+        if let Some(delay) = self.catalog.rebuild_delay() {
+            self.plan.warnings.push(format!(
+                "automatic repairs pause for {delay:?}, and may then start again; 'ringwood node drain' keeps a node from being rebuilt"
+            ));
+        }
         Ok(Edit::Cancel { operation: id })
     }
 

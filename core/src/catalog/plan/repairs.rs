@@ -34,20 +34,32 @@ impl Planner<'_> {
     pub(super) fn set_heal_delay(&mut self, delay: Option<Duration>) -> Result<Edit, Refusal> {
         self.plan.summary = match delay {
             Some(delay) => format!("heal the cluster after {delay:?}"),
-            None => "never heal the cluster automatically".into(),
+            None => "turn --heal-after off".into(),
         };
-        self.step("store the setting in the catalog");
-        if delay.is_some() {
-            self.step("from then on, rebuild the replicas of nodes that are down for that long, unless they are drained");
-            self.step("also add missing replicas, repair racks, and relieve nearly full disks");
-        }
         let millis = delay_millis(delay)?;
+        self.describe_delays(self.catalog.replace_dead_after_ms, millis);
         Ok(Edit::HealAfter { millis })
+    }
+
+    /// States what the cluster does with both delays.
+    pub(super) fn describe_delays(&mut self, dead_ms: Option<u64>, heal_ms: Option<u64>) {
+        let [dead, heal] = [dead_ms, heal_ms].map(|it| it.map(Duration::from_millis));
+        if let Some(delay) = dead.filter(|dead| heal.is_none_or(|it| *dead < it)) {
+            self.step(format!(
+                "rebuild the replicas of nodes that are dead for {delay:?}, by --replace-dead-after"
+            ));
+        }
+        if let Some(delay) = heal {
+            self.step(format!("rebuild the replicas of nodes that are down for {delay:?} and not drained, by --heal-after"));
+            self.step("also add missing replicas, repair racks, and relieve nearly full disks");
+        } else if dead.is_none() {
+            self.step("never move a replica automatically");
+        }
     }
 
     pub(super) fn rebuild_members(&mut self, names: &[String]) -> Result<Edit, Refusal> {
         let nodes = self.find_all(names)?;
-        if let Some(node) = nodes.iter().find(|it| !self.health.down.contains(it)) {
+        if let Some(node) = nodes.iter().find(|it| !self.has_failed(**it)) {
             let reason = format!("{} is running", self.catalog.names([node]));
             let fix =
                 "use 'ringwood member remove' or 'ringwood member replace' for a running node";
@@ -55,12 +67,12 @@ impl Planner<'_> {
         }
         self.require_idle()?;
         self.plan.summary = format!("rebuild the replicas of {}", self.catalog.names(&nodes));
-        self.rebuild(&nodes).map(Edit::Move)
+        let placer = Placer::new(self.catalog, self.health, &[], &nodes);
+        self.rebuild(placer, &nodes).map(Edit::Move)
     }
 
     /// The nodes stay members, and keep the logs that cannot move.
-    fn rebuild(&mut self, dead: &[NodeId]) -> Result<Moves, Refusal> {
-        let mut placer = Placer::new(self.catalog, self.health, &[], dead);
+    fn rebuild(&mut self, mut placer: Placer<'_>, dead: &[NodeId]) -> Result<Moves, Refusal> {
         let (_, left) = rebuild(self.catalog, self.health, &mut placer, dead);
         let moves = self.moves(&placer, placer.targets(), Vec::new(), Vec::new())?;
         let names = self.catalog.names(dead);
@@ -92,10 +104,10 @@ impl Planner<'_> {
         Ok(moves)
     }
 
-    /// Rebuilds those of the nodes that do not answer, or first cancels an operation that is in the way.
+    /// Rebuilds those of the nodes that have failed, or first cancels an operation that is in the way.
     pub(super) fn replace_dead(&mut self, nodes: &[NodeId]) -> Result<Edit, Refusal> {
         let mut dead = nodes.to_vec();
-        dead.retain(|node| self.health.down.contains(node));
+        dead.retain(|node| self.has_failed(*node));
         let names = self.catalog.names(&dead);
         if let Some(id) = self.operation_in_the_way(&dead) {
             let edit = self.cancel(id)?;
@@ -104,7 +116,8 @@ impl Planner<'_> {
         }
         self.require_idle()?;
         self.plan.summary = format!("rebuild the replicas of {names} (dead)");
-        let moves = self.rebuild(&dead)?;
+        let placer = Placer::new(self.catalog, self.health, &[], &dead).with_reserve();
+        let moves = self.rebuild(placer, &dead)?;
         Ok(self.automatic(moves))
     }
 
@@ -135,7 +148,7 @@ impl Planner<'_> {
         }
         let mut idle = self.catalog.clone();
         idle.cancel(UnixSeconds(0), running.id).ok()?;
-        let mut placer = Placer::new(&idle, self.health, &[], dead);
+        let mut placer = Placer::new(&idle, self.health, &[], dead).with_reserve();
         let (rebuilt, _) = rebuild(&idle, self.health, &mut placer, dead);
         rebuilt.into_iter().any(needs_dead).then_some(running.id)
     }
@@ -145,7 +158,7 @@ impl Planner<'_> {
         self.require_idle()?;
         let mut health = self.health.clone();
         health.down.extend(unsteady);
-        let mut placer = Placer::new(self.catalog, &health, &[], &[]);
+        let mut placer = Placer::new(self.catalog, &health, &[], &[]).with_reserve();
         // Two founders keep their two voters. A failure for lack of nodes must not hold up the logs.
         if placer.catalog_size() >= 3 {
             let _ = self.resize_catalog(&mut placer, None);
@@ -167,13 +180,15 @@ impl Planner<'_> {
     }
 
     fn automatic(&self, moves: Moves) -> Edit {
-        let automatic = Some(self.health.down.iter().copied().collect());
+        let members = self.catalog.members.keys().copied();
+        let automatic = Some(members.filter(|it| self.has_failed(*it)).collect());
         Edit::Move(Moves { automatic, ..moves })
     }
 
     pub(super) fn lost_logs(&self, groups: &[GroupId]) -> Refusal {
         let logs = self.log_names(groups.iter().copied());
-        let down = self.catalog.names(&self.health.down);
+        let members = self.catalog.members.keys();
+        let down = (self.catalog).names(members.filter(|it| self.has_failed(**it)));
         Refusal::new(
             Check::NoMajority,
             format!("there is no live majority for {logs}; down: {down}"),

@@ -175,3 +175,21 @@ fn each_log_ends_on_its_last_assignment_that_was_not_cancelled() {
         "{cancelled_count} {outdated_count}"
     );
 }
+
+#[test]
+fn moving_a_replica_changes_nothing_else() {
+    let mut cluster = Cluster::new(4, 0);
+    let options = LogOptions::default().replicas(2).compact(true);
+    cluster.finish(Change::CreateLogs(vec!["a".into()], options));
+    cluster.finish(assigned("b", &[2, 1]));
+    for name in ["a", "b"] {
+        let change = Change::MoveReplica(name.into(), NodeId(2), NodeId(4));
+        cluster.change(change).unwrap();
+    }
+    cluster.settle();
+    assert_eq!(["a", "b"].map(|it| cluster.listed(it)), [[1, 4], [4, 1]]);
+    let (a, b) = (cluster.named("a"), cluster.named("b"));
+    assert!(a.assigned.is_empty() && !a.has_spare && b.has_spare);
+    assert_eq!([a.wanted, b.wanted], [Some(2), Some(3)]);
+    assert_eq!(cluster.holders(a.kept.unwrap().0), [1, 4]);
+}

@@ -8,6 +8,8 @@ struct Watched {
     cluster: Cluster,
     healer: Healer,
     seconds: u64,
+    /// No move ends.
+    is_slow: bool,
 }
 
 impl Watched {
@@ -18,6 +20,7 @@ impl Watched {
             cluster,
             healer,
             seconds: 0,
+            is_slow: false,
         }
     }
 
@@ -25,29 +28,61 @@ impl Watched {
     fn pass(&mut self, seconds: u64, down: &[u64]) -> Vec<String> {
         let (cluster, mut made) = (&mut self.cluster, Vec::new());
         cluster.health.down = down.iter().copied().map(NodeId).collect();
-        let state = |id: &NodeId| {
-            (
-                *id,
-                if down.contains(&id.0) {
-                    State::Left
-                } else {
-                    State::Alive
-                },
-            )
-        };
-        let states = cluster.state().members.keys().map(state).collect();
+        let states = down.iter().map(|id| (NodeId(*id), State::Left)).collect();
         for _ in 0..seconds {
             self.seconds += 1;
             let now = Nanos::from_millis(1000 * self.seconds);
-            let mut changes = self.healer.poll(now, cluster.state(), &states).into_iter();
-            made.extend(changes.find_map(|it| Some(cluster.change(it).ok()?.summary)));
-            cluster.report();
+            if !self.is_slow {
+                cluster.report();
+            }
+            let changes = (self.healer).poll(now, cluster.state(), &cluster.health, &states);
+            if let Some(plan) = changes.into_iter().find_map(|it| cluster.change(it).ok()) {
+                self.healer.on_changed(cluster.state());
+                made.push(plan.summary);
+            }
         }
         made
     }
 }
 
 const REPAIR: &str = "heal: repair racks and relieve disks";
+const REBUILD: &str = "rebuild the replicas of n1 (dead)";
+
+#[test]
+fn each_node_has_its_own_delay_which_a_cancellation_restarts() {
+    let mut it = Watched::new(Cluster::new(5, 4));
+    it.is_slow = true;
+    assert_eq!([it.pass(4, &[1]), it.pass(4, &[1, 5])].concat(), [""; 0]);
+    assert!(it.healer.waits[0].starts_with("healing waits 3 s for n1, "));
+    assert_eq!(it.pass(3, &[1, 5]), [REBUILD]);
+    let id = it.cluster.state().running().unwrap().id;
+    let plan = it.cluster.change(Change::Cancel(id)).unwrap();
+    assert!(plan.warnings[0].contains("pause for 10s"));
+    assert_eq!(it.pass(11, &[1]), [""; 0]);
+    assert_eq!(it.pass(1, &[1]), [REBUILD]);
+}
+
+#[test]
+fn a_rebuild_leaves_a_target_that_stops_working() {
+    use Obstacle::{CertificateExpired, DiskFull, DiskHung, Down};
+    for obstacles in [
+        vec![Down],
+        vec![DiskHung],
+        vec![DiskFull],
+        vec![CertificateExpired],
+        vec![],
+    ] {
+        let mut it = Watched::new(Cluster::new(5, 1));
+        it.is_slow = true;
+        assert_eq!(it.pass(11, &[1]), [REBUILD]);
+        assert_eq!(it.cluster.holders(1), [1, 2, 3, 4]);
+        (it.cluster).set_free(4, if obstacles.is_empty() { 400 } else { 9_000 });
+        it.cluster.health.obstacles = [(NodeId(4), obstacles)].into();
+        assert_eq!(it.pass(12, &[1]).len(), 2, "a cancellation and a rebuild");
+        it.cluster.settle();
+        assert_eq!(it.cluster.holders(1), [2, 3, 5]);
+    }
+}
 
 #[test]
 fn a_rack_is_repaired_once_its_node_is_steady() {

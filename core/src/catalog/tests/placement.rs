@@ -183,7 +183,11 @@ fn new_logs_and_rebuilt_replicas_avoid_full_nodes() {
     assert_eq!(cluster.loads(), [4, 4, 4, 0, 0]);
     cluster.set_sizes(400);
     cluster.health.down = [NodeId(1)].into();
+    cluster.set_free(4, 1_500);
     cluster.finish(Change::ReplaceDead(vec![NodeId(1)]));
+    assert_eq!(cluster.loads(), [3, 4, 4, 1, 0], "healing leaves a tenth");
+    cluster.set_free(4, 500);
+    cluster.finish(Change::RebuildMembers(names("n", [1])));
     assert_eq!(cluster.loads(), [2, 4, 4, 2, 0]);
 }
 

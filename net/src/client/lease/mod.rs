@@ -271,7 +271,9 @@ impl Client {
     }
 }
 
-fn acquire(name: &str, claim: u64, holder: &str, ttl: Duration, queue: bool) -> Command {
+#[doc(hidden)]
+#[must_use]
+pub fn acquire(name: &str, claim: u64, holder: &str, ttl: Duration, queue: bool) -> Command {
     let ttl_ms = nanos(ttl).0.div_ceil(1_000_000);
     Command::Acquire {
         name: name.to_owned(),

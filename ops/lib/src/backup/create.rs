@@ -1,6 +1,7 @@
 //! Copies a running cluster's new blocks to objects, and then writes the manifest.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
@@ -13,13 +14,14 @@ use ringwood_core::lease::BACKUP_LEASE;
 use ringwood_core::topology::{Log, Topology};
 use ringwood_net::client::{Client, FetchError, ReadRequest};
 use ringwood_net::clock::random_u64;
+use ringwood_net::config::writable_base;
 use tokio::task::JoinHandle;
 
 use super::cut::{Cut, Cuts, Part, cut_all, cut_one};
 use super::exclude::{Excluded, read_failure};
 use super::manifest::{LogCopy, Manifest, object_path};
 use super::previous::{self, Previous};
-use super::store::Store;
+use super::store::{Store, bucket_path, directory};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::time::SKEW_MAX_MS;
 use crate::remote::connect;
@@ -75,6 +77,25 @@ struct Backup<'a> {
     known: Option<Topology>,
     archive_wait: Duration,
     warnings: Vec<String>,
+}
+
+/// Fails as [`create`] would before its first write. It creates no directory.
+pub async fn check(
+    client: &Client,
+    location: &str,
+    is_full: bool,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    if bucket_path(location).is_none() {
+        let dir = Path::new(directory(location)?);
+        writable_base(dir)
+            .map_err(|it| Failure::new(Exit::Refused, format!("{location}: {it}")))?;
+        if !dir.exists() {
+            return (client.catalog().await.map(drop)).map_err(connect::catalog_failure);
+        }
+    }
+    let store = Store::open(location, false, timeout).await?;
+    (previous::check(client, &store, is_full, &mut Vec::new()).await).map(drop)
 }
 
 /// Takes a backup, which continues the latest one even if that was interrupted.

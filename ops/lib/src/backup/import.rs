@@ -69,12 +69,14 @@ pub fn select<'a>(
     Ok(targets)
 }
 
-/// Returns the bytes that it has sent. It drops the `targets` that an earlier run has finished.
+/// Returns the bytes that it has sent. It drops the `targets` that an earlier run has finished. A dry run
+/// stops before it creates the logs.
 pub fn restore<'a>(
     client: &'a Client,
     backup: &'a Backup,
     targets: &'a mut Vec<Target<'_>>,
     warnings: &'a mut Vec<String>,
+    is_dry_run: bool,
 ) -> LocalBoxFuture<'a, Result<u64, Failure>> {
     Box::pin(async move {
         let source = backup.source(&targets[0].log.name, &targets[0].name);
@@ -96,9 +98,12 @@ pub fn restore<'a>(
             .iter()
             .flat_map(|it| it.log.kept.into_iter().chain([it.group]));
         groups.try_for_each(|it| backup.check(it))?;
-        create(client, catalog.topology(), targets, source).await?;
+        create(client, catalog.topology(), targets, source, is_dry_run).await?;
         if !has_archive && targets.iter().any(|it| it.log.tiering.is_on()) {
             warnings.push("the cluster has no archive, so all records stay on the disks; once it has one, check that the log has --tier".into());
+        }
+        if is_dry_run {
+            return Ok(0);
         }
         let alter = async |targets: &[Target<'_>], options| {
             let names = targets.iter().map(|it| it.name.clone()).collect();
@@ -213,6 +218,7 @@ async fn create(
     topology: &Topology,
     targets: &[Target<'_>],
     source: u64,
+    is_dry_run: bool,
 ) -> Result<(), Failure> {
     let first = targets[0].log;
     let mut names = Vec::from_iter(targets.iter().map(|it| it.name.clone()));
@@ -257,7 +263,10 @@ async fn create(
             .map(|(name, value)| (name.clone(), Some(value.clone())));
         let change = Change::CreateLogs(names, options.restoring(Some(source)))
             .with_settings(settings.collect());
-        client.apply(&change).await.map_err(catalog_failure)?;
+        match is_dry_run {
+            true => drop(client.plan(&change).await.map_err(catalog_failure)?),
+            false => drop(client.apply(&change).await.map_err(catalog_failure)?),
+        }
     }
     Ok(())
 }

@@ -102,9 +102,10 @@ impl Authority<'_> {
         Ok(())
     }
 
-    /// Fails unless the directory has a CA that can sign.
-    pub fn check_issuer(&self) -> Result<(), Failure> {
-        self.issuer().map(drop)
+    /// Fails as [`issue`](Self::issue) would.
+    pub fn check_issue(&self, subject: Subject<'_>, lifetime: Duration) -> Result<(), Failure> {
+        let staged = self.sign(subject, lifetime)?;
+        (staged.iter()).try_for_each(|it| fs::remove_file(it).map_err(|why| file_failure(it, why)))
     }
 
     /// Creates the CA, and a gossip key unless there is one.
@@ -148,6 +149,15 @@ impl Authority<'_> {
 
     /// Writes `NAME.crt` and `NAME.key`, replacing earlier ones.
     pub fn issue(&self, subject: Subject<'_>, lifetime: Duration) -> Result<PathBuf, Failure> {
+        let staged = self.sign(subject, lifetime)?;
+        let path = staged[1].with_extension("");
+        self.record(&[&path, &staged[1]])?;
+        staged.iter().try_for_each(|it| publish(it))?;
+        Ok(path)
+    }
+
+    /// Stages a key and its certificate.
+    fn sign(&self, subject: Subject<'_>, lifetime: Duration) -> Result<[PathBuf; 2], Failure> {
         let issuer = self.issuer()?;
         let (name, hosts) = match subject {
             Subject::Node(name, hosts) => (name, Some(hosts)),
@@ -189,9 +199,7 @@ impl Authority<'_> {
             staged.iter().for_each(|it| drop(fs::remove_file(it)));
             return Err(refusal::refused(error).fix(format!("check that {CA_KEY_FILE} belongs to the first certificate in {CA_FILE}, and that it has not expired")));
         }
-        self.record(&[&path, &staged[1]])?;
-        staged.iter().try_for_each(|it| publish(it))?;
-        Ok(path)
+        Ok(staged)
     }
 
     /// Adds the certificates in these files to [`ISSUED_FILE`], unless it has them.

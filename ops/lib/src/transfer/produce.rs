@@ -38,7 +38,7 @@ pub struct Options {
     pub topic: String,
     /// Send every record to this partition
     #[arg(long, short, value_name = "N")]
-    partition: Option<usize>,
+    pub partition: Option<usize>,
     /// A line's key ends at the first TEXT, such as : or \t; a line without it has no key
     #[arg(long, short = 'K', value_name = "TEXT", value_parser = parse_delimiter)]
     pub key_delimiter: Option<Bytes>,

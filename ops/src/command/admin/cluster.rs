@@ -10,7 +10,7 @@ use ringwood_ops::cli::flags::Global;
 use ringwood_ops::cli::output::{self, Wide};
 use ringwood_ops::cli::signals;
 use ringwood_ops::cli::units::{parse_duration, parse_rate, show_size};
-use ringwood_ops::remote::connect;
+use ringwood_ops::remote::connect::{self, catalog_failure};
 use serde_json::json;
 
 use super::{Ask, Flags, overview, parse_optional, print, wait_until};
@@ -123,50 +123,42 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 ringwood_net::clock::random_u64(),
                 archive.take_if(|_| abandon_archive),
             );
-            if let Some(count) = shards {
-                let started = wait_until(global, async || {
-                    // A node's settings are those at the time of connecting.
-                    let client = connect::open(global)
-                        .await
-                        .unwrap_or_else(|_| client.clone());
-                    client.status().await;
-                    client
-                        .settings()
-                        .values()
-                        .any(|it| it.shard_count < count)
-                        .then(|| "not all nodes have started the shards".into())
-                });
-                flags
-                    .run_then(
-                        &client,
-                        Change::SetShards(count),
-                        Ask::OnTerminal,
-                        global,
-                        started,
-                    )
-                    .await?;
-            }
             let changes = [
+                archive.map(|it| Change::SetArchive(it, id)),
+                replacement.map(|it| Change::AbandonArchive(it, id)),
+                take_over_archive.then_some(Change::TakeOverArchive),
+                archive_grace.map(|it| Change::ArchiveGrace(it.as_secs_f64().ceil() as u64)),
+                shards.map(Change::SetShards),
                 move_rate_limit.map(Change::LimitMoveRate),
                 replace_dead_after.map(Change::ReplaceDeadAfter),
                 heal_after.map(Change::HealAfter),
-                archive.map(|it| Change::SetArchive(it, id)),
-                archive_grace.map(|it| Change::ArchiveGrace(it.as_secs_f64().ceil() as u64)),
             ];
-            for change in changes.into_iter().flatten() {
-                flags.run(&client, change, Ask::OnTerminal, global).await?;
+            let mut changes = Vec::from_iter(changes.into_iter().flatten());
+            if changes.len() > 1 && client.level().await.map_err(catalog_failure)? >= Level::V5 {
+                changes = vec![Change::Several(changes)];
             }
-            if let Some(location) = replacement {
-                (flags.run(
-                    &client,
-                    Change::AbandonArchive(location, id),
-                    Ask::Always,
-                    global,
-                ))
-                .await?;
+            // Older nodes take one at a time, so check the others before the first. Only the archive's
+            // checks need more than a plan there, which is why it comes first.
+            for change in changes.iter().skip(1) {
+                if *change != Change::TakeOverArchive {
+                    client.plan(change).await.map_err(catalog_failure)?;
+                }
             }
-            if take_over_archive {
-                (flags.run(&client, Change::TakeOverArchive, Ask::Always, global)).await?;
+            let ask = match take_over_archive || abandon_archive {
+                true => Ask::Always,
+                false => Ask::OnTerminal,
+            };
+            for change in changes {
+                let count = shards.filter(|it| change.parts().contains(&Change::SetShards(*it)));
+                let started = wait_until(global, async || {
+                    let count = count?;
+                    // A node's settings are those at the time of connecting.
+                    let client = (connect::open(global).await).unwrap_or_else(|_| client.clone());
+                    client.status().await;
+                    let lags = client.settings().values().any(|it| it.shard_count < count);
+                    lags.then(|| "not all nodes have started the shards".into())
+                });
+                (flags.run_then(&client, change, ask, global, started)).await?;
             }
             Ok(Exit::Ok)
         }

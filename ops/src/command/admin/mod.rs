@@ -284,7 +284,9 @@ impl Flags {
         global: &Global,
         completion: impl Future<Output = Result<(), Failure>>,
     ) -> Result<Exit, Failure> {
-        Box::pin(consequences::add(client, &change, &mut plan)).await;
+        for part in change.parts() {
+            Box::pin(consequences::add(client, part, &mut plan)).await;
+        }
         // A script must not take a member for removed while it still has a log.
         let end = |exit| match plan.incomplete.clone() {
             Some(refusal) => Err(catalog_failure(CatalogError::Refused(refusal))),

@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use ringwood_net::Client;
-use ringwood_ops::backup::create::Options;
+use ringwood_ops::backup::create::{self, Options};
 use ringwood_ops::backup::inventory::{Inventory, Sizes};
 use ringwood_ops::backup::manifest::{self, show_time};
 use ringwood_ops::backup::prune::{self, Keep};
@@ -114,13 +114,14 @@ pub(super) async fn prune(args: PruneArgs, global: &Global) -> Result<Exit, Fail
     print(global, &document, &text)
 }
 
-/// The dry run of `backup create`. It does not open the location, which that would create.
+/// The dry run of `backup create`.
 pub(super) async fn plan_backup(
     client: &Client,
     location: &str,
     options: &Options,
     global: &Global,
 ) -> Result<Exit, Failure> {
+    create::check(client, location, options.is_full, timeout(global)).await?;
     let mut logs = client
         .overview_with_sizes()
         .await

@@ -1,14 +1,16 @@
 //! `topic produce`: appends lines to a topic's partitions.
 
+use ringwood_core::catalog::access::{Resource, Right};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
 use ringwood_ops::cli::signals::Stop;
 use ringwood_ops::records::Format;
 use ringwood_ops::remote::connect;
+use ringwood_ops::remote::topic::Partitions;
 use ringwood_ops::transfer::produce::{Options, produce};
 
 use crate::command::admin::{overview, topics};
-use crate::command::unasked::{Unasked, print_steps};
+use crate::command::unasked::{Unasked, print_steps, require};
 
 /// Append each line of stdin to a topic
 ///
@@ -52,13 +54,13 @@ pub(super) async fn run(Args { options, flags }: Args, global: &Global) -> Resul
         _ = stop.requested() => return Ok(Exit::Interrupted),
     };
     if flags.dry_run {
-        return print_steps(
-            global,
-            &[format!(
-                "append each line of the input to {}",
-                options.topic
-            )],
-        );
+        let partitions = Partitions::find(&client, &options.topic)?;
+        for index in partitions.select(options.partition.as_slice())? {
+            let log = &partitions.logs[index];
+            require(&client, Right::Append, Resource::Log, log).await?;
+        }
+        let step = format!("append each line of the input to {}", options.topic);
+        return print_steps(global, &[step]);
     }
     produce(&client, &options, rules, global, &mut stop).await
 }

@@ -421,6 +421,11 @@ impl<'a> Operator<'a> {
             self.run(&format!(
                 "log move {log} --from {from} --to {to} --yes --wait --timeout 60s"
             ));
+            let logs = self.cluster.fleet().json("log list");
+            let mut logs = logs["logs"].as_array().unwrap().iter();
+            let moved = logs.find(|it| it["name"] == log).unwrap();
+            assert_eq!(moved["replicas"], serde_json::json!([to]));
+            assert_eq!(moved["wanted_replicas"], found.unwrap()["wanted_replicas"]);
         }
     }
 
@@ -477,6 +482,8 @@ impl<'a> Operator<'a> {
         fleet.await_gossip();
         if heals {
             fleet.change("member add n4");
+            assert!(!fleet.succeeds("cluster set --heal-after 9h --archive /dev/null/x"));
+            assert_ne!(fleet.json("cluster show")["heal_after"], "9h");
             fleet.change("cluster set --heal-after 1s");
         }
         if is_dead {

@@ -145,8 +145,10 @@ impl Operator<'_> {
             let link = self.use_volume(&name, number + 1);
             let abandon = set_command(&link) + " --abandon-archive";
             let plan = world.persist("the plan", |_| {
-                let plan = self.cluster.fleet().run(&format!("{abandon} --dry-run"));
-                (!plan.contains("unknown"))
+                let args = format!("{abandon} --dry-run");
+                let output = feed(&mut self.cluster.fleet().command(&args), b"");
+                let plan = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+                (output.status.success() && !plan.contains("unknown"))
                     .then(|| plan.clone())
                     .ok_or(plan)
             });
