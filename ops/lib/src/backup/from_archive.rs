@@ -184,6 +184,16 @@ async fn find_objects(
             end - 1
         ));
     }
+    let is_rival = |name: &&Name| {
+        let at = (copy.links).binary_search_by_key(&name.number, |it| it.number);
+        at.is_ok_and(|at| copy.links[at].origin == name.origin && copy.links[at].id != name.id)
+    };
+    if let Some(Name { number, id, .. }) = parsed(&names).iter().find(is_rival) {
+        warnings.push(format!(
+            "object {number} of {name} has a second version ({id:016x}), from a former leader or a clone of the cluster; \
+             if a clone has run, these may be its records, so move its objects away and repeat the command"
+        ));
+    }
     let is_left_out = |name: &Name| it.start < name.end && name.end <= copy.start;
     if parsed(&names).iter().any(is_left_out) {
         warnings.push(format!(

@@ -303,7 +303,12 @@ fn a_restore_from_an_archive_follows_its_last_owner_and_reports_a_corrupt_end() 
         "backup restore-log {} a --from-archive --id {folder}",
         lost.url()
     );
-    fleet.run(&format!("{restore} --as b"));
+    for it in (objects(&lost, ".").iter()).filter(|it| it.contains("/0000000000-")) {
+        let rival = format!("{}{:016x}", &it[..it.len() - 16], 7);
+        std::fs::copy(lost.join(it), lost.join(rival)).unwrap();
+    }
+    let report = fleet.json(&format!("{restore} --as b")).to_string();
+    assert!(report.contains("a second version"), "{report}");
     assert_eq!(fleet.run("read b"), "1\n2\n");
     truncate(&lost.join(objects(&lost, ".").last().unwrap()));
     fleet.fails(4, &format!("{restore} --as c"), "is corrupt");
