@@ -125,7 +125,9 @@ impl Location for S3 {
 
     fn environment(&self) -> Vec<(&'static str, String)> {
         let endpoint = ("AWS_ENDPOINT_URL", self.endpoint.clone());
-        [&Self::credentials()[..], &[endpoint]].concat()
+        // On a busy machine, a debug build parses a host's CA bundle for longer than a probe may take.
+        let bundle = ("AWS_CA_BUNDLE", String::new());
+        [&Self::credentials()[..], &[endpoint, bundle]].concat()
     }
 
     fn list(&self, folder: &str) -> Vec<String> {
