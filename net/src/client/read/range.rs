@@ -173,7 +173,7 @@ impl Cursor {
     /// The next records of the range, which may be none, or `None` at its end. It fails if the log is
     /// unavailable for the request timeout.
     pub async fn read<T: Decode>(&mut self) -> Result<Option<Vec<T>>, FetchError> {
-        // Whoever has trimmed the range may first have appended a snapshot of it.
+        // The client that trimmed the range may have appended a snapshot of it first.
         if self.range.old_start < self.range.start {
             let id = self.id()?;
             let ends = self.client.ends(id).await?;
