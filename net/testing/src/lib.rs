@@ -41,4 +41,4 @@ pub use process::{
     ringwood, spawn_piped, start, stderr, succeed,
 };
 pub use skip::skip;
-pub use wait::{HANG_TIMEOUT, eventually, wait_for};
+pub use wait::{HANG_TIMEOUT, eventually, wait_for, wait_for_ok};

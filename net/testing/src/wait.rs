@@ -10,7 +10,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// Calls `poll` until it succeeds. After a timeout, the test fails with `what` and the last error.
 #[track_caller]
-pub(crate) fn wait_for_ok<T>(what: &str, mut poll: impl FnMut() -> Result<T, String>) -> T {
+pub fn wait_for_ok<T>(what: &str, mut poll: impl FnMut() -> Result<T, String>) -> T {
     let started = Instant::now();
     loop {
         let polled = Instant::now();

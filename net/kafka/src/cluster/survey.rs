@@ -305,13 +305,15 @@ pub(crate) fn is_up(status: &Status, id: NodeId) -> bool {
 }
 
 /// A replica that has not reported yet belongs to a new log, and counts as in sync. One that is being
-/// removed stays in sync until it has left.
+/// removed stays in sync until it has left, and so does one that stands in an election.
 pub(crate) fn is_in_sync(status: &Status, id: GroupId, log: &Log, node: NodeId) -> bool {
     let state = status.logs.get(&id);
+    let is_electing = state.is_some_and(|it| it.leader.is_none());
     let state = state.and_then(|it| it.replicas.get(&node));
     is_up(status, node)
         && state.map_or(log.voters.contains(&node), |it| {
             matches!(it, ReplicaState::Leader | ReplicaState::Follower)
+                || is_electing && *it == ReplicaState::Candidate
         })
 }
 

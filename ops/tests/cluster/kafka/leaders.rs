@@ -11,7 +11,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::records::Record;
 use ringwood_testing::http::scrape;
 use ringwood_testing::kafka::{Raw, fetch, produce, record, records, text};
-use ringwood_testing::{Fleet, Served, eventually, next_line, unused_address};
+use ringwood_testing::{Fleet, Served, eventually, next_line, unused_address, wait_for_ok};
 use rustix::process::Signal;
 
 use super::Brokers;
@@ -244,15 +244,21 @@ fn a_node_in_a_minority_serves_its_own_partitions_and_sends_clients_away() {
     let mut nodes = NODES;
     nodes.sort_by_key(|it| own[0] != *it);
     let mut raw = brokers.connect(nodes[0]);
-    eventually("it knows all", || raw.call(9, &all).brokers.len() == 3);
+    let mut await_in_sync = |what, count| {
+        wait_for_ok(what, || {
+            let it = raw.call(9, &all);
+            let found = Vec::from_iter(it.topics.iter().flat_map(|it| &it.partitions));
+            let is_met = matches!(found[..], [own, other]
+                if (it.brokers.len(), other.isr_nodes.len(), other.error_code) == (3, count, 0)
+                    && (count == 3 || own.leader_id != other.leader_id));
+            is_met.then_some(()).ok_or_else(|| format!("{it:?}"))
+        });
+    };
+    await_in_sync("it knows all", 3);
     nodes[1..].iter().for_each(|it| brokers.fleet.kill(it));
-    eventually("it names another leader", || {
-        let it = raw.call(9, &all);
-        let [own, other] = [0, 1].map(|at| &it.topics[at].partitions[0]);
-        (it.brokers.len(), other.isr_nodes.len(), other.error_code) == (3, 1, 0)
-            && own.leader_id != other.leader_id
-    });
+    // This outlasts the election timeout, so the metadata is that of a candidate.
     brokers.fleet.fails(7, "read unknown", "no leader");
+    await_in_sync("it names another leader", 1);
     assert_eq!(raw.produce("own", 0, record("x")).error_code, 0);
 
     brokers.fleet.running.clear();
