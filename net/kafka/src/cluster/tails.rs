@@ -13,6 +13,7 @@ use ringwood_core::id::GroupId;
 use ringwood_net::client::{Client, FetchError, Page, ReadRequest};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::timeout;
 
 use super::follower::Follower;
 use super::partition::{Partition, request};
@@ -21,6 +22,8 @@ use crate::metrics::Counters;
 /// What a poll reads. A consumer reads any more itself.
 const POLL_SIZE: usize = 64 << 10;
 const POLL_WAIT: Duration = Duration::from_secs(1);
+/// A poll that takes longer ends. Its consumers then read by themselves, and so learn of a lost quorum.
+const POLL_TIMEOUT: Duration = Duration::from_millis(1_250);
 
 /// A partition's position in its request, and the new records. `None` if the poll has ended without them.
 pub(crate) type Arrival = (usize, Option<Rc<Page>>);
@@ -220,7 +223,8 @@ impl Tails {
             source.isolation,
         );
         loop {
-            let read = self.next_page(&log, source, from, end).await;
+            let read = timeout(POLL_TIMEOUT, self.next_page(&log, source, from, end));
+            let read = read.await.ok().flatten();
             let (read, has_news) = read.filter(|_| partition.is_current()).unzip();
             let mut by_log = self.by_log.borrow_mut();
             let tail = by_log.get_mut(&source).expect("only this task removes it");
