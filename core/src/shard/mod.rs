@@ -38,6 +38,8 @@ mod open;
 mod peers;
 mod query;
 mod reader;
+#[doc(hidden)]
+pub mod readiness;
 mod repair;
 mod replicas;
 mod replication;

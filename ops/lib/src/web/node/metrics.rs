@@ -22,13 +22,13 @@ use ringwood_core::id::Nanos;
 use ringwood_core::id::NodeId;
 use ringwood_core::shard::observe::Cause;
 use ringwood_core::shard::observe::{ElectionCause, Histogram, Observation, PeerObservation};
+use ringwood_core::shard::readiness;
 use ringwood_core::topology::CATALOG;
 use ringwood_kafka::Counters;
 use ringwood_kafka::port::Method;
 use ringwood_net::node::observe::{Compaction, NodeObservation};
 
 use super::consumers::Lags;
-use super::readiness;
 use writer::{Writer, seconds};
 
 /// Peers with series of their own: the disconnected ones first, then those that lag most.
@@ -106,7 +106,7 @@ impl Scrape {
         out.info("node_info", "The node's identity and release.", &labels)?;
         let started = self.started_at.duration_since(UNIX_EPOCH).unwrap_or_default();
         out.gauge("start_time_seconds", "When the node started, in Unix time.", started.as_secs())?;
-        let is_ready = readiness::obstacles(self.id, &self.node).is_empty();
+        let is_ready = readiness::obstacles(self.id, self.node.shards.iter().map(|it| &it.state)).is_empty();
         out.gauge("ready", "Whether /readyz succeeds.", u64::from(is_ready))?;
         out.gauge("alarms", "Alarms that 'ringwood status' lists, over all shards.", self.sum(|it| it.alarms.len() as u64))?;
         let own = self.shards().flat_map(|it| &it.obstacles).filter(|it| it.peer().is_none()).cloned();

@@ -2,7 +2,7 @@
 //!
 //! | route | source |
 //! | --- | --- |
-//! | `/livez`, `/readyz` | the node's own shards (`readiness`) |
+//! | `/livez`, `/readyz` | the node's own shards |
 //! | `/metrics` | the same, and `consumers` |
 //! | `/api/cluster` | a survey of all nodes (`watch`), cut to the visible rows (`page`) |
 //! | `/api/log`, `/api/topics`, `/api/topic` | the same survey (`logs`) |
@@ -16,7 +16,6 @@ mod leases;
 mod logs;
 mod metrics;
 mod page;
-mod readiness;
 mod records;
 mod remote;
 mod rollout;
@@ -36,6 +35,7 @@ use axum::{Extension, Json, Router};
 use prometheus_client::encoding::prometheus_text;
 use ringwood_core::catalog::access::Need;
 use ringwood_core::catalog::access::acl::{Kind, Operation};
+use ringwood_core::shard::readiness;
 use ringwood_kafka::{ConsumerGroup, Counters};
 use ringwood_net::Node;
 use ringwood_net::client::lease::LeaseInfo;
@@ -199,7 +199,8 @@ async fn livez(State(context): State<Arc<Context>>) -> Result<&'static str, Refu
 }
 
 async fn readyz(State(context): State<Arc<Context>>) -> Result<&'static str, Refusal> {
-    match &readiness::obstacles(context.observer.id, &context.observation().await?)[..] {
+    let shards = context.observation().await?.shards;
+    match &readiness::obstacles(context.observer.id, shards.iter().map(|it| &it.state))[..] {
         [] => Ok("ok\n"),
         obstacles => Err(unavailable(&obstacles.join("\n"))),
     }

@@ -1,13 +1,15 @@
 //! Decides whether a node is ready: it counts toward the quorum of every log in which it votes.
 
-use ringwood_core::frame::code::ReplicaState;
-use ringwood_core::id::NodeId;
-use ringwood_core::shard::observe::ReplicaCounts;
-use ringwood_net::node::observe::NodeObservation;
+use super::observe::{Observation, ReplicaCounts};
+use crate::frame::code::ReplicaState;
+use crate::id::NodeId;
 
 /// One line for each reason why the node is not ready.
-pub(super) fn obstacles(me: NodeId, node: &NodeObservation) -> Vec<String> {
-    let shards = || node.shards.iter().map(|shard| &shard.state);
+pub fn obstacles<'a>(
+    me: NodeId,
+    shards: impl Iterator<Item = &'a Observation> + Clone,
+) -> Vec<String> {
+    let shards = || shards.clone();
     if shards().any(|shard| !shard.topology.nodes.contains_key(&me)) {
         return vec!["this node is not a member of the cluster".to_owned()];
     }
