@@ -574,6 +574,15 @@ impl Topology {
         2 * count >= self.nodes.len()
     }
 
+    /// Whether a node that reaches only these nodes cannot speak for the cluster: they are neither a majority
+    /// of the members nor one of the catalog's voters.
+    pub fn is_minority(&self, is_reached: impl Fn(NodeId) -> bool) -> bool {
+        let is_lost = |node: &&NodeId| !is_reached(**node);
+        let catalog = self.logs.get(&CATALOG).map_or(&[][..], |it| &it.voters);
+        self.leaves_no_majority(self.nodes.keys().filter(is_lost).count())
+            && 2 * catalog.iter().filter(is_lost).count() >= catalog.len()
+    }
+
     /// The logs of which this shard of this node keeps a replica.
     pub fn logs_of(&self, node: NodeId, shard: ShardId) -> impl Iterator<Item = (GroupId, &Log)> {
         let logs = self.logs.iter().map(|(group, log)| (*group, &**log));

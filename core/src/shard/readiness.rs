@@ -1,6 +1,7 @@
 //! Decides whether a node is ready: it counts toward the quorum of every log in which it votes.
 
 use super::observe::{Observation, ReplicaCounts};
+use crate::fitness::{Duty, judge};
 use crate::frame::code::ReplicaState;
 use crate::id::NodeId;
 
@@ -12,6 +13,11 @@ pub fn obstacles<'a>(
     let shards = || shards.clone();
     if shards().any(|shard| !shard.topology.nodes.contains_key(&me)) {
         return vec!["this node is not a member of the cluster".to_owned()];
+    }
+    // A broken link may be the other end's fault.
+    let own = shards().flat_map(|it| &it.obstacles);
+    if let Err(it) = judge(Duty::Vote, own.filter(|it| it.peer().is_none()).cloned()) {
+        return vec![format!("this node, {}, cannot vote", it.words().1)];
     }
     let sum =
         |count: &dyn Fn(&ReplicaCounts) -> u64| shards().map(|it| count(&it.replicas)).sum::<u64>();

@@ -6,7 +6,7 @@ use ringwood_core::catalog::{Catalog, Health};
 use ringwood_core::frame::code::Outcome;
 use ringwood_core::id::GroupId;
 use ringwood_core::shard::observe::ElectionCause;
-use ringwood_core::shard::{Event, Input, Shortage};
+use ringwood_core::shard::{Event, Input, Shortage, readiness};
 
 use crate::support::{Cluster, id, ids};
 
@@ -88,6 +88,21 @@ fn only_the_faulty_node_is_unfit_and_a_safe_stop_leaves_a_log_that_commits() {
             let works = is_safe || matches!(fault, "full" | "expired");
             let found = committer(&mut cluster, 4_000);
             assert_eq!(found.is_some(), works, "{fault}, {stopped}");
+        }
+    }
+}
+
+#[test]
+fn http_probes_pass_only_on_nodes_that_store_what_the_leader_sends() {
+    for (fault, reason, _) in FAULTS {
+        let (mut cluster, _) = broken(3, fault);
+        let leader = committer(&mut cluster, 4_000).unwrap();
+        for node in 0..if fault == "dead" { 2 } else { 3 } {
+            let fails = (cluster.cut.iter())
+                .any(|it| [(node, leader), (leader, node)].contains(it))
+                || (node, reason) == (2, "disk_hung");
+            let found = readiness::obstacles(id(node), [cluster.nodes[node].observe()].iter());
+            assert_eq!(!found.is_empty(), fails, "{fault}, {node}: {found:?}");
         }
     }
 }

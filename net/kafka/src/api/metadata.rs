@@ -204,7 +204,7 @@ pub(crate) async fn describe_cluster(
 
 /// During an election, or if the leader has no listener, another broker stands in. It holds the
 /// request until there is a leader, which is quicker than a client's retry.
-pub(super) fn describe_partition(
+pub(crate) fn describe_partition(
     view: &View,
     own: NodeId,
     topology: &Topology,

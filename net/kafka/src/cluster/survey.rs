@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use kafka_protocol::messages::BrokerId;
 use ringwood_core::catalog::access::KAFKA_LEASE_PREFIX;
 use ringwood_core::id::{GroupId, NodeId};
-use ringwood_core::topology::{CATALOG, Log};
+use ringwood_core::topology::Log;
 use ringwood_net::client::lease::{LeaseError, LeaseInfo, LeaseRefusal, Owner};
 use ringwood_net::client::{Client, LogStatus, ReplicaState};
 use tokio::sync::{Notify, watch};
@@ -105,7 +105,7 @@ pub(crate) struct Status {
     up: BTreeSet<NodeId>,
     /// The nodes that keep failing to answer this one, although others hear them.
     hidden: BTreeSet<NodeId>,
-    /// This node reaches neither a majority of the nodes nor one of the catalog.
+    /// This node cannot speak for the cluster.
     pub(crate) is_minority: bool,
     pub(crate) logs: BTreeMap<GroupId, LogStatus>,
 }
@@ -260,6 +260,23 @@ pub(crate) struct View {
 }
 
 impl View {
+    fn new(own: NodeId, port: &Port, status: Rc<Status>, leases: &Leases) -> Self {
+        let brokers: BTreeMap<_, _> = (leases.of(&port.name).iter())
+            .filter(|(node, _)| status.may_be_up(**node))
+            .chain([(&own, &port.advertised())])
+            .filter_map(|(node, address)| Some((*node, split_address(address)?)))
+            .collect();
+        let lacks_port = |it: NodeId| {
+            is_up(&status, it) && leases.of(DEFAULT).contains_key(&it) && !brokers.contains_key(&it)
+        };
+        Self {
+            needs_stand_in: leases.coordinator.is_some_and(lacks_port),
+            coordinator: leases.coordinator,
+            status,
+            brokers,
+        }
+    }
+
     /// The broker to which clients send their requests for the coordinator.
     pub(crate) fn coordinator(&self) -> Option<(&NodeId, &(String, u16))> {
         match self.needs_stand_in {
@@ -369,10 +386,8 @@ impl Cluster {
                 }
             }
             // A node that does not answer itself in time is only busy.
-            status.is_minority = is_up(&status, self.node())
-                && 2 * status.up.len() <= found.nodes.len()
-                && (self.topology().logs.get(&CATALOG))
-                    .is_some_and(|it| !status.has_majority(&it.voters));
+            status.is_minority =
+                is_up(&status, self.node()) && self.topology().is_minority(|it| is_up(&status, it));
             Rc::new(status)
         };
         // Without a catalog quorum, the last known leases stay in use.
@@ -397,31 +412,14 @@ impl Cluster {
     pub(crate) async fn view_from(&self, port: &Port) -> View {
         let Survey { status, leases } = &self.survey;
         let (status, leases) = tokio::join!(status.get(STATUS_WAIT), leases.get(LEASES_WAIT));
-        self.view_of(port, status, &leases)
+        View::new(self.node(), port, status, &leases)
     }
 
     /// A view that may be [`AGE_MAX`] old.
     pub(crate) async fn recent_view(&self, port: &Port) -> View {
         match (self.survey.status.recent(), self.survey.leases.recent()) {
-            (Some(status), Some(leases)) => self.view_of(port, status, &leases),
+            (Some(status), Some(leases)) => View::new(self.node(), port, status, &leases),
             _ => self.view_from(port).await,
-        }
-    }
-
-    fn view_of(&self, port: &Port, status: Rc<Status>, leases: &Leases) -> View {
-        let brokers: BTreeMap<_, _> = (leases.of(&port.name).iter())
-            .filter(|(node, _)| status.may_be_up(**node))
-            .chain([(&self.node(), &port.advertised())])
-            .filter_map(|(node, address)| Some((*node, split_address(address)?)))
-            .collect();
-        let lacks_port = |it: NodeId| {
-            is_up(&status, it) && leases.of(DEFAULT).contains_key(&it) && !brokers.contains_key(&it)
-        };
-        View {
-            needs_stand_in: leases.coordinator.is_some_and(lacks_port),
-            coordinator: leases.coordinator,
-            status,
-            brokers,
         }
     }
 
@@ -463,3 +461,6 @@ impl Cluster {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

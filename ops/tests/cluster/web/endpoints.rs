@@ -67,7 +67,8 @@ fn metrics_and_probes_follow_a_failover_and_a_lost_quorum() {
     assert_eq!(get(&first, "/livez").0, 200);
     assert_eq!(scrape(&first)["ready"], 0.0);
     eventually("the page has no leader", || {
-        get_json(&first, "/api/cluster")["summary"]["led"] == 0
+        let summary = &get_json(&first, "/api/cluster")["summary"];
+        summary["led"] == 0 && summary.to_string().contains("reaches no majority")
     });
     for path in ["/api/log?name=new", "/api/topics"] {
         eventually("n1 does not speak for all", || get(&first, path).0 == 503);

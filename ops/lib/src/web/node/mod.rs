@@ -36,6 +36,7 @@ use prometheus_client::encoding::prometheus_text;
 use ringwood_core::catalog::access::Need;
 use ringwood_core::catalog::access::acl::{Kind, Operation};
 use ringwood_core::shard::readiness;
+use ringwood_core::topology::Topology;
 use ringwood_kafka::{ConsumerGroup, Counters};
 use ringwood_net::Node;
 use ringwood_net::client::lease::LeaseInfo;
@@ -60,6 +61,7 @@ type Reply = Result<Json<Value>, Refusal>;
 
 struct Context {
     observer: Observer,
+    topology: tokio::sync::watch::Receiver<Arc<Topology>>,
     /// Builds clients that authenticate as the node, and so have all rights.
     client: ClientBuilder,
     security: Security,
@@ -96,6 +98,7 @@ pub fn start(
     );
     let context = Arc::new(Context {
         observer: node.observer(),
+        topology: node.watch_topology(),
         client: node.client_builder(),
         security: node.security(),
         started_at: SystemTime::now(),

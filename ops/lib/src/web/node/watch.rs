@@ -75,7 +75,8 @@ impl Watch {
         let mut survey = connect::survey_with(client, overview.as_ref()).await;
         self.sample(now, &survey);
         self.report_stalls(now, &mut survey);
-        if 2 * survey.reachable_count() <= survey.nodes.len() {
+        let is_reached = |id| survey.nodes.iter().any(|it| it.reachable && it.id.0 == id);
+        if (context.topology.borrow()).is_minority(|id| is_reached(id.0)) {
             let reason = "this page's node reaches no majority; the others may be working";
             survey.reasons.insert(0, reason.into());
         }
