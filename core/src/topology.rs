@@ -412,6 +412,9 @@ pub struct ReplicaSummary {
     /// A transaction is open in it. Release 0.1.3 does not report that.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_open_transaction: bool,
+    /// Its Raft term. Release 0.1.4 omits it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub term: u64,
 }
 
 /// Where a replica's log ends, committed or not. The greatest wins the election after an accepted loss.

@@ -17,9 +17,9 @@ impl Catalog {
     ) -> Result<Outcome, Refusal> {
         match edit {
             Edit::CreateLogs(new) => return self.create_logs(time, new),
-            Edit::DeleteLogs { groups } => {
+            Edit::DeleteLogs { groups, terms } => {
                 for group in groups.into_iter().filter(|group| *group != CATALOG) {
-                    self.retire_epochs(group, time);
+                    self.retire_epochs(group, *terms.get(&group).unwrap_or(&0), time);
                     self.remove_log(group);
                 }
                 return Ok(Outcome::Done);

@@ -102,6 +102,9 @@ pub enum Edit {
     CreateLogs(NewLogs),
     DeleteLogs {
         groups: Vec<GroupId>,
+        /// The terms that they have reached, where known. From level 5 on.
+        #[serde(default, skip_serializing_if = "is_default")]
+        terms: BTreeMap<GroupId, u64>,
     },
     /// Each log with the offset and the term from which it continues after a loss. From level 4 on.
     StartEpochs {

@@ -9,10 +9,14 @@ use std::sync::Arc;
 use super::Catalog;
 use crate::frame::sum::crc32c;
 use crate::id::{GroupId, UnixSeconds};
+use crate::raft::FORGOTTEN_TERM_COUNT;
 use crate::topology::{CATALOG, Level, Log, RestorePoint};
 
 const ORIGIN: u64 = 1_577_836_800;
-/// Each election raises a log's leader epoch. The clock outruns the elections, except for a burst of this many.
+/// A replica that has lost its votes skips far more terms than the others can have used. Epochs skip only
+/// this many, so that they stay below that of a later restore.
+const FORGOTTEN_EPOCH_COUNT: u64 = 256;
+/// Each election raises a log's leader epoch. This many may follow the last term that the catalog knows.
 const ELECTION_MARGIN: i32 = 16;
 /// The same for a log whose replicas may have lost their votes, and so have skipped epochs.
 const LOSS_MARGIN: i32 = 2048;
@@ -43,12 +47,12 @@ impl Catalog {
     }
 
     /// Remembers the epochs of a log that is being deleted.
-    pub(super) fn retire_epochs(&mut self, group: GroupId, time: UnixSeconds) {
+    pub(super) fn retire_epochs(&mut self, group: GroupId, term: u64, time: UnixSeconds) {
         if self.topology.level >= Level::V4
             && let Some(log) = self.topology.logs.get(&group)
         {
             let first = self.deleted_epochs.entry(name_hash(&log.name)).or_default();
-            *first = (log.unused_epoch().max(RestorePoint::epoch_at(time))).max(*first);
+            *first = (log.unused_epoch(term).max(RestorePoint::epoch_at(time))).max(*first);
         }
     }
 
@@ -64,10 +68,10 @@ impl Catalog {
 
     /// Applies [`Edit::StartEpochs`](super::Edit::StartEpochs).
     pub(super) fn cut_logs(&mut self, cuts: Vec<(GroupId, u64, u64)>, time: UnixSeconds) {
-        let next = self.next_epoch(time);
+        let (next, counts_terms) = (self.next_epoch(time), self.topology.level >= Level::V5);
         for (group, offset, term) in cuts {
             self.alter(group, |log| {
-                let epoch = next.max(log.unused_epoch());
+                let epoch = next.max(log.unused_epoch(if counts_terms { term } else { 0 }));
                 log.restores.push(RestorePoint {
                     epoch,
                     offset,
@@ -118,10 +122,20 @@ impl Catalog {
 }
 
 impl Log {
+    /// Its epoch in Kafka's metadata: that of its batches, plus the elections up to this term.
+    #[must_use]
+    pub fn leader_epoch(&self, term: u64) -> i32 {
+        let count =
+            |it| it / FORGOTTEN_TERM_COUNT * FORGOTTEN_EPOCH_COUNT + it % FORGOTTEN_TERM_COUNT;
+        let first_term = self.restores.last().map_or(0, |it| it.term).max(1);
+        let elections = count(term).saturating_sub(count(first_term));
+        (self.record_epoch()).saturating_add(elections.try_into().unwrap_or(i32::MAX))
+    }
+
     /// An epoch above its leader epochs, if those have run ahead of the clock.
-    fn unused_epoch(&self) -> i32 {
+    fn unused_epoch(&self, term: u64) -> i32 {
         let has_lost = self.restores.last().is_some_and(|it| it.term > 0);
-        (self.record_epoch()).saturating_add(if has_lost {
+        self.leader_epoch(term).saturating_add(if has_lost {
             LOSS_MARGIN
         } else {
             ELECTION_MARGIN

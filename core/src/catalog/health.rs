@@ -25,6 +25,8 @@ pub struct Health {
     pub sizes: BTreeMap<GroupId, u64>,
     /// The node that leads each log.
     pub leaders: BTreeMap<GroupId, NodeId>,
+    /// The highest term of each log.
+    pub terms: BTreeMap<GroupId, u64>,
     /// The end of the most complete replica that knows no leader.
     pub ends: BTreeMap<GroupId, ReplicaEnd>,
     /// Free space. A node without an entry is assumed to have enough.
@@ -43,6 +45,8 @@ impl Health {
         for replica in replicas {
             let size = self.sizes.entry(replica.group).or_default();
             *size = replica.size.max(*size);
+            let term = self.terms.entry(replica.group).or_default();
+            *term = replica.term.max(*term);
             if let Some(end) = replica.end {
                 let newest = self.ends.entry(replica.group).or_insert(end);
                 *newest = end.max(*newest);

@@ -116,6 +116,7 @@ impl<'a> Query<'a> {
                     offset: group.tail().next_offset().0,
                 }),
                 has_open_transaction: !group.producers().state().transactions.open.is_empty(),
+                term: group.raft().term().0,
             })
             .collect()
     }

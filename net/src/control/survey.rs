@@ -1,13 +1,13 @@
 //! Asks other nodes directly. Safety checks rest on these answers, not on gossip.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Disk, Expiries, Health, Obstacle, Operation};
 use ringwood_core::id::{ClusterId, GroupId, Index, NodeId};
-use ringwood_core::topology::{KAFKA_GROUPS_LOG, ReplicaSummary, are_foreign};
+use ringwood_core::topology::{KAFKA_GROUPS_LOG, ReplicaSummary, are_foreign, topic_of};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,7 +20,7 @@ use crate::security::Tls;
 /// Nodes that are asked at a time.
 pub(super) const PARALLEL_COUNT_MAX: usize = 128;
 
-/// A frozen node delays the plan of a creation by this much.
+/// A frozen node delays a deletion, and the plan of a creation, by this much.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A store may take 30 s to answer the node that is asked.
@@ -238,6 +238,23 @@ impl Control {
         health
     }
 
+    /// Asks the voters of the partitions among these logs, whose terms decide the epochs of their successors.
+    async fn terms(&self, names: &[String], suspect: Vec<NodeId>) -> Health {
+        let names = BTreeSet::from_iter(names.iter().filter(|it| topic_of(it).is_some()));
+        let voters: BTreeSet<NodeId> = (self.catalog().topology().logs.values())
+            .filter(|it| names.contains(&it.name))
+            .flat_map(|it| it.voters.clone())
+            .collect();
+        let mut health = Health::default();
+        health.suspect.extend(suspect);
+        let observe = |node, answer: io::Result<(_, Vec<_>)>| {
+            health.observe(node, &answer.unwrap_or_default().1)
+        };
+        let asking = self.ask_each(Vec::from_iter(voters), Local::Replicas, observe);
+        let _ = timeout(PROBE_TIMEOUT, asking).await;
+        health
+    }
+
     /// What a plan for this change needs to know.
     pub(super) async fn health(&self, change: Option<&Change>) -> Health {
         let (_, mut suspect) = self.alive_and_suspect();
@@ -249,7 +266,7 @@ impl Control {
             Some(Change::CreateLogs(..) | Change::CreateTopic(..) | Change::CreateAssigned(..)) => {
                 return self.recent_health().await;
             }
-            Some(Change::DeleteLogs(_)) => nodes.clear(),
+            Some(Change::DeleteLogs(names)) => return self.terms(names, suspect).await,
             Some(change) if change.is_about_access() => nodes.clear(),
             Some(Change::Register { name, address, .. }) => {
                 let catalog = self.catalog();

@@ -424,9 +424,13 @@ impl Planner<'_> {
             self.step("delete their records in the archive");
         }
         self.plan.warnings.push("this cannot be undone".into());
-        Ok(Edit::DeleteLogs {
-            groups: groups.into_iter().collect(),
-        })
+        if names.iter().any(|it| it == KAFKA_GROUPS_LOG) {
+            self.step("delete the offsets of all consumer groups, and all transactional ids");
+        }
+        let mut terms = self.health.terms.clone();
+        terms.retain(|it, _| groups.contains(it) && self.catalog.topology.level >= Level::V5);
+        let groups = groups.into_iter().collect();
+        Ok(Edit::DeleteLogs { groups, terms })
     }
 
     /// Keeps the log that records the open transactions. Without its majority none of them can end, so it

@@ -93,29 +93,27 @@ fn change(catalog: &mut Catalog, epoch: u64, change: Change, health: &Health) {
 }
 
 #[test]
-fn a_log_with_a_reused_name_starts_above_the_old_epochs_whatever_the_clock() {
-    let (mut catalog, health) = (Cluster::new(3, 1).state().clone(), Health::default());
+fn a_log_with_a_reused_name_starts_above_the_old_epochs_whatever_the_clock_and_the_elections() {
+    let (mut catalog, mut health) = (Cluster::new(3, 1).state().clone(), Health::default());
     let epochs = [
-        ("t-", 100),
-        ("t-", 100),
-        ("t-", 5),
-        ("t-", 900),
-        ("t-", 0),
-        ("u-", 0),
+        ("t-", 100, 1, Level::V4),
+        ("t-", 100, 51, Level::V4),
+        ("t-", 5, 51, Level::V5),
+        ("t-", 900, 1, Level::V5),
+        ("t-", 0, 1, Level::V5),
+        ("u-", 0, 1, Level::V5),
     ]
-    .map(|(topic, now)| {
+    .map(|(topic, now, term, level)| {
+        catalog.topology.level = level;
+        health.terms.insert(catalog.topology.next_group, term);
         let create = Change::CreateLogs(names(topic, [0]), LogOptions::default());
         change(&mut catalog, now, create, &health);
         let epoch = catalog.user_logs().last().unwrap().1.record_epoch();
-        change(
-            &mut catalog,
-            now,
-            Change::DeleteLogs(names(topic, [0])),
-            &health,
-        );
+        let delete = Change::DeleteLogs(names(topic, [0]));
+        change(&mut catalog, now, delete, &health);
         epoch
     });
-    assert_eq!(epochs, [0, 100, 116, 132, 900, 0]);
+    assert_eq!(epochs, [0, 100, 116, 182, 900, 0]);
 }
 
 #[test]

@@ -7,15 +7,10 @@
 use std::time::Instant;
 
 use ringwood_core::id::GroupId;
-use ringwood_core::raft::FORGOTTEN_TERM_COUNT;
 use ringwood_core::topology::{CATALOG, Log, RestorePoint, Topology};
 
 use super::Cluster;
 use crate::wire::Code;
-
-/// A replica that has lost its votes skips far more terms than the others can have used. Epochs skip only
-/// this many, so that they stay below that of a later restore.
-const FORGOTTEN_EPOCH_COUNT: u64 = 256;
 
 /// The epoch in batches and offsets.
 fn of_records(restores: &[RestorePoint]) -> i32 {
@@ -24,16 +19,13 @@ fn of_records(restores: &[RestorePoint]) -> i32 {
 
 /// The leader epoch in this term. `None` until the catalog knows the epoch and offset of a restore or recovery.
 pub(crate) fn leader_epoch(topology: &Topology, log: &Log, term: u64) -> Option<i32> {
-    let count =
-        |term| term / FORGOTTEN_TERM_COUNT * FORGOTTEN_EPOCH_COUNT + term % FORGOTTEN_TERM_COUNT;
-    let first_term = log.restores.last().map_or(0, |it| it.term).max(1);
-    let elections = match topology.has_leader_epochs() {
-        true => count(term).saturating_sub(count(first_term)),
-        false => 0,
+    let term = if topology.has_leader_epochs() {
+        term
+    } else {
+        0
     };
     let is_open = topology.awaits_epoch() || log.is_forced && !log.restores.is_empty();
-    let elections = elections.try_into().unwrap_or(i32::MAX);
-    (!is_open).then(|| log.record_epoch().saturating_add(elections))
+    (!is_open).then(|| log.leader_epoch(term))
 }
 
 /// Where the log has been cut. To a reader of a deleted log with its name, it was cut at 0.
