@@ -8,6 +8,7 @@ use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Disk, Expiries, Health, Obstacle, Operation};
 use ringwood_core::id::{ClusterId, GroupId, Index, NodeId};
 use ringwood_core::topology::{KAFKA_GROUPS_LOG, ReplicaSummary, are_foreign, topic_of};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,7 +21,7 @@ use crate::security::Tls;
 /// Nodes that are asked at a time.
 pub(super) const PARALLEL_COUNT_MAX: usize = 128;
 
-/// A frozen node delays a deletion, and the plan of a creation, by this much.
+/// A frozen node delays the plan of a creation by this much, and the deletion of a partition without a leader.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A store may take 30 s to answer the node that is asked.
@@ -239,19 +240,24 @@ impl Control {
     }
 
     /// Asks the voters of the partitions among these logs, whose terms decide the epochs of their successors.
+    /// The leaders' answers are enough.
     async fn terms(&self, names: &[String], suspect: Vec<NodeId>) -> Health {
         let names = BTreeSet::from_iter(names.iter().filter(|it| topic_of(it).is_some()));
-        let voters: BTreeSet<NodeId> = (self.catalog().topology().logs.values())
-            .filter(|it| names.contains(&it.name))
-            .flat_map(|it| it.voters.clone())
-            .collect();
-        let mut health = Health::default();
+        let mut logs = self.catalog().topology().logs.clone();
+        logs.retain(|_, it| names.contains(&it.name));
+        let voters = BTreeSet::from_iter(logs.values().flat_map(|it| it.voters.clone()));
+        let (mut health, done) = (Health::default(), Notify::new());
         health.suspect.extend(suspect);
-        let observe = |node, answer: io::Result<(_, Vec<_>)>| {
-            health.observe(node, &answer.unwrap_or_default().1)
+        let observe = |node, answer: io::Result<(_, Vec<ReplicaSummary>)>| {
+            health.observe(node, &answer.unwrap_or_default().1);
+            if logs.keys().all(|it| health.leaders.contains_key(it)) {
+                done.notify_one();
+            }
         };
-        let asking = self.ask_each(Vec::from_iter(voters), Local::Replicas, observe);
-        let _ = timeout(PROBE_TIMEOUT, asking).await;
+        tokio::select! {
+            () = self.ask_each(Vec::from_iter(voters), Local::Replicas, observe) => {}
+            _ = timeout(PROBE_TIMEOUT, done.notified()) => {}
+        }
         health
     }
 
