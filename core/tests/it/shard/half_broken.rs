@@ -96,11 +96,11 @@ fn only_the_faulty_node_is_unfit_and_a_safe_stop_leaves_a_log_that_commits() {
 fn http_probes_pass_only_on_nodes_that_store_what_the_leader_sends() {
     for (fault, reason, _) in FAULTS {
         let (mut cluster, _) = broken(3, fault);
+        (cluster.cut).extend(cluster.cut.clone().iter().map(|it| (it.1, it.0)));
+        cluster.run(2_000);
         let leader = committer(&mut cluster, 4_000).unwrap();
         for node in 0..if fault == "dead" { 2 } else { 3 } {
-            let fails = (cluster.cut.iter())
-                .any(|it| [(node, leader), (leader, node)].contains(it))
-                || (node, reason) == (2, "disk_hung");
+            let fails = cluster.cut.contains(&(leader, node)) || (node, reason) == (2, "disk_hung");
             let found = readiness::obstacles(id(node), [cluster.nodes[node].observe()].iter());
             assert_eq!(!found.is_empty(), fails, "{fault}, {node}: {found:?}");
         }

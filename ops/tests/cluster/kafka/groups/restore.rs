@@ -187,11 +187,18 @@ fn a_producer_skips_the_batches_that_a_recovery_has_lost() {
 }
 
 #[test]
-fn a_recreated_topic_does_not_inherit_elections_while_a_node_is_silent() {
+fn a_recreated_topic_gets_a_higher_epoch_of_its_own_while_a_node_is_silent() {
     let brokers = Brokers::start(3, "--no-balance");
     let mut raw = brokers.connect("n1");
     raw.create("t", 1, 3, &[]);
-    for node in ["n2", "n1"].repeat(3) {
+    let recreate = |raw: &mut Raw| {
+        let delete = DeleteTopicsRequest::default().with_topic_names(vec![text("t")]);
+        assert_eq!(raw.call(5, &delete).responses[0].error_code, 0);
+        raw.create("t", 1, 3, &[]);
+    };
+    // This takes the epoch ahead of the clock.
+    (0..3).for_each(|_| recreate(&mut raw));
+    for node in ["n2", "n1"].repeat(9) {
         brokers.fleet.change(&format!("leader transfer t-0 {node}"));
     }
     brokers.fleet.signal("n3", Signal::STOP);
@@ -200,10 +207,10 @@ fn a_recreated_topic_does_not_inherit_elections_while_a_node_is_silent() {
         result(created) == Err(Code::TopicAlreadyExists)
             && raw.call(9, &MetadataRequest::default()).brokers.len() == 2
     });
-    let delete = DeleteTopicsRequest::default().with_topic_names(vec![text("t")]);
-    assert_eq!(raw.call(5, &delete).responses[0].error_code, 0);
-    raw.create("t", 1, 3, &[]);
+    let old = leader_epoch(&brokers);
+    recreate(&mut raw);
     let first = leader_epoch(&brokers);
+    assert!(first > old, "{first} {old}");
     brokers.fleet.signal("n3", Signal::CONT);
     brokers.fleet.await_health();
     eventually("the epoch is reached", || leader_epoch(&brokers) >= first);
