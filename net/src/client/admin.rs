@@ -66,8 +66,9 @@ impl Client {
 
     /// Like [`overview`](Self::overview), with each [`LogView::size`] that is known.
     pub async fn overview_with_sizes(&self) -> Result<Overview, CatalogError> {
-        let (overview, sizes) = tokio::join!(self.overview(), self.log_sizes());
-        let (mut overview, sizes) = (overview?, sizes.unwrap_or_default());
+        // The overview comes first, because it turns the client away from a node that is cut off.
+        let mut overview = self.overview().await?;
+        let sizes = self.log_sizes().await.unwrap_or_default();
         let archived = match overview.archive {
             Some(_) => self.archived_parts().await.unwrap_or_default(),
             None => BTreeMap::new(),
@@ -235,12 +236,12 @@ impl Client {
         Ok(plan)
     }
 
-    /// The refusal of a node that finds the user without this right.
+    /// Why this right is not confirmed. A node before 0.1.5 cannot check it, which is no error.
     #[doc(hidden)]
     pub async fn denial(&self, right: Right, on: Resource, name: &str) -> Option<CatalogError> {
         let request = Request::CheckRight(right, on, name.into());
         let error = self.query::<()>(request).await.err();
-        error.filter(|it| matches!(it, CatalogError::Refused(it) if it.check == Check::Denied))
+        error.filter(|it| !matches!(it, CatalogError::Refused(it) if it.check != Check::Denied))
     }
 
     /// A plan with only the failures that the cluster tolerates now.
