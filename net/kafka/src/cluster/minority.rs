@@ -6,6 +6,8 @@
 
 use std::sync::atomic::Ordering;
 
+use ringwood_core::topology::KAFKA_GROUPS_LOG;
+use ringwood_net::client::ReplicaState;
 use tokio::time::{sleep, timeout};
 
 use super::Cluster;
@@ -18,6 +20,22 @@ impl Cluster {
         self.survey.recent_status().await.is_minority
             && timeout(2 * CATALOG_TIMEOUT, self.client.refresh()).await != Ok(Ok(()))
             && self.survey.recent_status().await.is_minority
+    }
+
+    /// Whether this node is in a minority, and its own replica of the groups has lost its leader too.
+    pub(crate) async fn has_lost_groups(&self) -> bool {
+        let status = self.survey.recent_status().await;
+        let log = self.client.log_id(KAFKA_GROUPS_LOG);
+        let own = log.and_then(|it| status.logs.get(&it)?.replicas.get(&self.node()));
+        status.is_minority && own == Some(&ReplicaState::Candidate)
+    }
+
+    /// Starts no survey, because the loss of a leadership does.
+    pub(crate) async fn await_lost_groups(&self) {
+        self.survey.next_status().await;
+        while !self.has_lost_groups().await {
+            self.survey.next_status().await;
+        }
     }
 
     /// Sets [`Counters::is_cut_off`](crate::Counters::is_cut_off) for all threads.

@@ -62,6 +62,7 @@ impl Coordinator {
                     self.log.inform(stops("another node has taken over"));
                 }
                 () = lease.lost() => self.log.warn(stops("its lease was not renewed in time")),
+                () = self.cluster.await_lost_groups() => self.log.warn(stops("it reaches no majority")),
                 () = self.await_drain() => self.log.inform(stops("it is drained or removed")),
                 () = await_lease(client, EDIT_LEASE, |it| it > token) => {
                     self.log.inform(stops("an administrator changes a group"));

@@ -96,6 +96,7 @@ impl Broker {
         let needs_majority = match query {
             // Clients forget the brokers that a response leaves out.
             Query::Metadata(_) => !cluster.survey().has_listener(cluster.node()),
+            Query::FindCoordinator { .. } if cluster.has_lost_groups().await => return None,
             // These depend only on the majorities of their logs.
             Query::ListOffsets { .. } | Query::EpochEnds(_) | Query::DeleteRecords(_) => false,
             Query::InitProducerId | Query::Group(_) | Query::Transaction(_) => false,
