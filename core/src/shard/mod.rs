@@ -155,6 +155,17 @@ impl Shard {
         self.peers().greeting(peer, lane)
     }
 
+    /// Frames without an effect that fill a packet of any size. It is empty below feature level 4.
+    ///
+    /// They go over a peer's lanes once one has timed out. A route that drops only large packets then also stops
+    /// the heartbeats, and so counts as a broken link.
+    #[doc(hidden)]
+    pub fn padding(&mut self) -> Bytes {
+        const JUMBO_PACKET_SIZE: usize = 9_216;
+        let frame = self.peers().state_frame();
+        (frame.repeat(JUMBO_PACKET_SIZE.div_ceil(frame.len().max(1)))).into()
+    }
+
     /// The range in which an operator may bound the election timeout.
     #[doc(hidden)]
     pub const ELECTION_TIMEOUTS: (Nanos, Nanos) = (peers::ELECTION_MIN, peers::ELECTION_MAX);

@@ -2,7 +2,7 @@
 
 use ringwood_core::frame::Lane;
 use ringwood_core::id::Nanos;
-use ringwood_core::shard::{Event, Input};
+use ringwood_core::shard::{Event, Input, Outgoing};
 
 use super::{EventLoop, Job};
 use crate::ring::{IoError, Outcome, Socket};
@@ -69,10 +69,11 @@ impl EventLoop {
             self.drop_link(now, id, None);
             return;
         }
-        self.peers
-            .link(id)
-            .outbox
-            .push_first(self.shard.hello(peer, LANES[id.lane]));
+        let (link, mut hello) = (self.peers.link(id), self.shard.hello(peer, LANES[id.lane]));
+        if std::mem::take(&mut link.has_timed_out) {
+            hello = [hello, self.shard.padding()].concat().into();
+        }
+        link.outbox.push_first(hello);
         self.ring.receive(
             Job::LinkReceive {
                 lane: id,
@@ -151,7 +152,23 @@ impl EventLoop {
         }
     }
 
+    /// Sends [padding](ringwood_core::shard::Shard::padding) on a peer's connections, and on their successors.
+    fn pad_lanes(&mut self, now: Nanos, peer: usize) {
+        let padding = self.shard.padding();
+        for lane in 0..LANES.len() {
+            let link = self.peers.link(LaneId { peer, lane });
+            link.has_timed_out = true;
+            if link.socket().is_some() && !padding.is_empty() {
+                let (head, payload) = (padding.clone(), <_>::default());
+                link.send(now, Outgoing { head, payload });
+            }
+        }
+    }
+
     pub(super) fn drop_link(&mut self, now: Nanos, id: LaneId, error: Option<IoError>) {
+        if error == Some(IoError::TimedOut) && self.peers.link(id).socket().is_some() {
+            self.pad_lanes(now, id.peer);
+        }
         let link = self.peers.link(id);
         let peer = link.peer;
         let (socket, loss) = link.on_lost(now, error);

@@ -94,6 +94,8 @@ pub(crate) struct Link {
     replies: LinkReplies,
     /// The next connection uses wire version 1.
     is_downgraded: bool,
+    /// A lane to this peer has timed out, so the next handshake is padded.
+    pub(crate) has_timed_out: bool,
     state: State,
     backoff: Nanos,
 }
@@ -124,6 +126,7 @@ impl Link {
             dropped_count: 0,
             replies: LinkReplies::new(peer, None),
             is_downgraded: false,
+            has_timed_out: false,
             state: State::Waiting { until: now },
             backoff: BACKOFF_MIN,
         }

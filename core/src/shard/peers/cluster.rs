@@ -86,7 +86,7 @@ impl PeersState {
 
 impl Peers<'_> {
     /// The frame for a handshake. It is empty below feature level 4, where the receiver may not know its kind.
-    pub(super) fn state_frame(&mut self) -> Bytes {
+    pub(crate) fn state_frame(&mut self) -> Bytes {
         match self.peers.cluster_state() {
             state if state == ClusterState::default() => Bytes::new(),
             state => {

@@ -1,6 +1,6 @@
-//! Kafka clients inside and outside a network, with address translation between them.
+//! Networks that translate addresses or drop large packets.
 //!
-//! Each node, the gateway and the outside have a network namespace. None is connected to the machine's.
+//! Each host is a network namespace. None is connected to the machine's.
 
 use std::io::BufReader;
 use std::process::{Command, Stdio};
@@ -50,12 +50,40 @@ fn variables(machine: &str) -> Vec<(&'static str, String)> {
     }))
 }
 
-#[test]
-fn clients_inside_and_behind_address_translation_get_addresses_that_they_reach() {
+fn has_tools() -> bool {
     let tools = command("unshare", "-n sh -c")
         .arg("ip link && nft list tables && kcat -V")
         .output();
-    if !tools.is_ok_and(|it| it.status.success()) {
+    tools.is_ok_and(|it| it.status.success())
+}
+
+#[test]
+fn a_leader_whose_large_packets_are_dropped_is_replaced() {
+    if !has_tools() {
+        return skip("needs root, iproute2, nftables and kcat");
+    }
+    let (binary, fleet, host) = (current(), Fleet::init(0, ""), Host::new());
+    let voters = "--voters n1=127.0.0.1,n2=127.0.0.2,n3=127.0.0.3 --logs t --shards 1";
+    let _nodes = [1, 2, 3].map(|n| {
+        fleet.run(&format!("init n{n} --cluster c --node n{n} {voters}"));
+        skip_journal_fill(&fleet.dir(&format!("n{n}")));
+        let serve = format!("setpriv --regid {n} --clear-groups {binary} serve n{n} --spin never");
+        start(&mut host.command(&fleet, &serve))
+    });
+    let admin = |args: &str| host.command(&fleet, &format!("{binary} --timeout 60s {args}"));
+    for args in ["status", "leader transfer t n3 --yes --wait"] {
+        eventually(args, || feed(&mut admin(args), b"").status.success());
+    }
+    let script = "nft 'table ip mtu { chain out { type filter hook output priority 0;
+        meta skgid 3 tcp dport 7401 meta length > 1400 drop; }; }'";
+    host.configure(&fleet, script);
+    let appended = succeed(&mut admin("append t --count 1 --size 5000"), "");
+    assert!(appended.contains("appended 1 record"), "{appended}");
+}
+
+#[test]
+fn clients_inside_and_behind_address_translation_get_addresses_that_they_reach() {
+    if !has_tools() {
         return skip("needs root, iproute2, nftables and kcat");
     }
     let binary = current();
