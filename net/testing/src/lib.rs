@@ -23,6 +23,7 @@ pub mod kafka;
 mod nodes;
 mod poll;
 mod process;
+mod proxy;
 mod skip;
 mod wait;
 mod watchdog;
@@ -40,5 +41,6 @@ pub use process::{
     Served, await_death, clear_environment, command, exits, feed, json, next_line, pid_of,
     ringwood, spawn_piped, start, stderr, succeed,
 };
+pub use proxy::proxy;
 pub use skip::skip;
 pub use wait::{HANG_TIMEOUT, eventually, wait_for, wait_for_ok};

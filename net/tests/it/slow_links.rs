@@ -1,8 +1,6 @@
 //! Catch-up over slow links, and over links that break before one whole block gets through. The
 //! follower must still catch up, with little data sent twice.
 
-use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,7 +9,7 @@ use ringwood_core::frame::code::ReadMode;
 use ringwood_net::client::{Client, Outcome};
 use ringwood_net::{Node, init};
 use ringwood_testing::wire::Wire;
-use ringwood_testing::{HANG_TIMEOUT, free_addresses, layout, skip_journal_fill, tempdir};
+use ringwood_testing::{HANG_TIMEOUT, free_addresses, layout, proxy, skip_journal_fill, tempdir};
 
 const RECORD_SIZE: usize = 1_000_000;
 /// Enough records to exceed the leader's replication window.
@@ -68,48 +66,18 @@ fn record(number: u64) -> Vec<u8> {
     (0..RECORD_SIZE).map(byte).collect()
 }
 
-/// Starts a TCP proxy to `target` over `link`, and returns its address.
-fn proxy(link: Arc<Link>, target: SocketAddr) -> SocketAddr {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let address = listener.local_addr().unwrap();
-    thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            if let Ok(server) = TcpStream::connect(target) {
-                let back = (server.try_clone(), client.try_clone());
-                let link = link.clone();
-                thread::spawn(move || {
-                    forward(client, server, link.break_size, |size| link.transmit(size));
-                });
-                if let (Ok(server), Ok(client)) = back {
-                    thread::spawn(move || forward(server, client, usize::MAX, |_| {}));
-                }
-            }
-        }
-    });
-    address
-}
-
-/// Forwards at most `left` bytes, then shuts down both sockets.
-fn forward(mut from: TcpStream, mut to: TcpStream, mut left: usize, transmit: impl Fn(usize)) {
-    let mut piece = vec![0; 16 << 10];
-    let mut forward_one = || -> io::Result<bool> {
-        let size = from.read(&mut piece)?.min(left);
-        transmit(size);
-        to.write_all(&piece[..size])?;
-        left -= size;
-        Ok(size > 0)
-    };
-    while forward_one().is_ok_and(|is_open| is_open) {}
-    for side in [from, to] {
-        let _ = side.shutdown(Shutdown::Both);
-    }
-}
-
 /// Starts the third node with an empty log, and waits until it has caught up over `link`.
 async fn catch_up_over(link: &Arc<Link>) {
     let dir = tempdir();
     let addresses = free_addresses(3);
-    let link_to_third = proxy(link.clone(), addresses[2]);
+    let (target, shared, mut left) = (addresses[2], link.clone(), link.break_size);
+    let admit = move |size: usize| {
+        let size = size.min(left);
+        left -= size;
+        shared.transmit(size);
+        size
+    };
+    let link_to_third = proxy(move || target.to_string(), admit).parse().unwrap();
     let home = |number: usize| dir.path().join(format!("node-{number}"));
     for (number, third) in [(1, link_to_third), (2, link_to_third), (3, addresses[2])] {
         let voters = [addresses[0], addresses[1], third];

@@ -1,16 +1,14 @@
 //! Gossip between real nodes: states, keys, blocked UDP, and nodes that move.
 
-use std::io::{self, BufReader};
-use std::net::{Shutdown, TcpListener, TcpStream, UdpSocket};
-use std::process::Stdio;
-use std::{fs, thread};
+use std::fs;
+use std::net::UdpSocket;
 
 use ringwood_net::Node;
 use ringwood_net::client::Client;
 use ringwood_net::gossip::MemberState;
 use ringwood_testing::{
     Fleet, HANG_TIMEOUT, Nodes, Served, command, current, eventually, exits, feed, json, next_line,
-    runtime, stderr, tempdir, unused_address,
+    proxy, runtime, stderr, tempdir, unused_address,
 };
 use serde_json::Value;
 
@@ -48,29 +46,6 @@ fn await_healthy_with(nodes: &Nodes, text: &str) {
     });
 }
 
-/// Returns another address at which TCP, but not UDP, reaches `target`.
-fn forward_tcp(target: String) -> String {
-    let address = unused_address();
-    let listener = TcpListener::bind(&address).unwrap();
-    let pipe = |from: &TcpStream, to: &TcpStream| {
-        let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
-        to.set_nodelay(true).unwrap();
-        thread::spawn(move || {
-            let _ = io::copy(&mut from, &mut to);
-            let _ = to.shutdown(Shutdown::Both);
-        });
-    };
-    thread::spawn(move || {
-        for caller in listener.incoming().flatten() {
-            if let Ok(node) = TcpStream::connect(&target) {
-                pipe(&caller, &node);
-                pipe(&node, &caller);
-            }
-        }
-    });
-    address
-}
-
 #[test]
 fn a_crash_a_restart_and_a_stop_are_reported_to_the_cli_and_to_an_embedder() {
     let home = tempdir();
@@ -85,8 +60,7 @@ fn a_crash_a_restart_and_a_stop_are_reported_to_the_cli_and_to_an_embedder() {
             && n3["phi"].is_f64()
     });
     let mut watch = nodes.client(current(), "gossip members --watch -o json");
-    let mut watch = Served(watch.stdout(Stdio::piped()).spawn().unwrap());
-    let mut lines = BufReader::new(watch.0.stdout.take().unwrap());
+    let (_watch, mut lines) = Served::spawn(&mut watch);
     let mut subscription = embedded.watch_members();
     let mut await_third = |state: MemberState| {
         eventually("the embedder is notified", || {
@@ -154,7 +128,8 @@ fn status_explains_broken_gossip_and_stays_healthy() {
 
     // Only TCP reaches the other node, as behind a firewall.
     let _served = [(0, 1), (1, 0)].map(|(at, other)| {
-        let relay = forward_tcp(nodes.addresses[other].clone());
+        let target = nodes.addresses[other].clone();
+        let relay = proxy(move || target.clone(), |size| size);
         let args = format!("--voters n{}={relay}", other + 1);
         nodes.serve(current(), at, &args)
     });

@@ -2,14 +2,14 @@
 //! is lost.
 
 use std::fs;
-use std::io::{BufRead, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::io::BufRead;
+use std::net::TcpListener;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use ringwood_testing::{
-    Nodes, Served, command, current, eventually, exits, feed, json, runtime, skip, start, stderr,
-    succeed, tempdir, unused_address,
+    Nodes, Served, command, current, eventually, exits, feed, json, proxy, runtime, skip, start,
+    stderr, succeed, tempdir, unused_address,
 };
 
 #[track_caller]
@@ -34,41 +34,17 @@ struct Route {
 
 impl Forwarder {
     fn to(destination: &str) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let route = Arc::new(Mutex::new(Route {
             to: destination.to_owned(),
             drops_large: false,
         }));
-        let forwarder = Self {
-            address: listener.local_addr().unwrap().to_string(),
-            route: route.clone(),
+        let (target, path) = (route.clone(), route.clone());
+        let admit = move |size| match size {
+            8_001.. if path.lock().unwrap().drops_large => 0,
+            _ => size,
         };
-        std::thread::spawn(move || {
-            for near in listener.incoming().flatten() {
-                let Ok(far) = TcpStream::connect(&route.lock().unwrap().to) else {
-                    continue;
-                };
-                for (mut from, mut to) in [
-                    (near.try_clone().unwrap(), far.try_clone().unwrap()),
-                    (far, near),
-                ] {
-                    let route = route.clone();
-                    std::thread::spawn(move || {
-                        let _ = to.set_nodelay(true);
-                        let mut buffer = vec![0; 64 << 10];
-                        while let Ok(size @ 1..) = from.read(&mut buffer) {
-                            if size > 8_000 && route.lock().unwrap().drops_large
-                                || to.write_all(&buffer[..size]).is_err()
-                            {
-                                break;
-                            }
-                        }
-                        let _ = to.shutdown(Shutdown::Both);
-                    });
-                }
-            }
-        });
-        forwarder
+        let address = proxy(move || target.lock().unwrap().to.clone(), admit);
+        Self { address, route }
     }
 }
 

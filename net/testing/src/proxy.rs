@@ -1,0 +1,45 @@
+//! A TCP proxy that a test can redirect, slow down and break.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::thread;
+
+/// Returns an address whose connections lead to `target()`.
+///
+/// Each connection gets a clone of `admit`. It takes the size of each piece that the caller sends, and
+/// returns how many bytes pass. If that is not all of them, the connection closes.
+pub fn proxy(
+    target: impl Fn() -> String + Send + 'static,
+    admit: impl FnMut(usize) -> usize + Clone + Send + 'static,
+) -> String {
+    let address = crate::unused_address();
+    let listener = TcpListener::bind(&address).unwrap();
+    thread::spawn(move || {
+        for near in listener.incoming().flatten() {
+            if let Ok(far) = TcpStream::connect(target()) {
+                forward(&near, &far, admit.clone());
+                forward(&far, &near, |size| size);
+            }
+        }
+    });
+    address
+}
+
+fn forward(
+    from: &TcpStream,
+    to: &TcpStream,
+    mut admit: impl FnMut(usize) -> usize + Send + 'static,
+) {
+    let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+    thread::spawn(move || {
+        let _ = to.set_nodelay(true);
+        let mut piece = vec![0; 16 << 10];
+        while let Ok(size @ 1..) = from.read(&mut piece) {
+            let admitted = admit(size);
+            if to.write_all(&piece[..admitted]).is_err() || admitted < size {
+                break;
+            }
+        }
+        let _ = to.shutdown(Shutdown::Both);
+    });
+}
