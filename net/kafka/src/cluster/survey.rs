@@ -37,6 +37,8 @@ const STATUS_WAIT: Duration = Duration::from_millis(100);
 const LEASES_WAIT: Duration = Duration::from_millis(50);
 /// A request for a partition that takes longer makes the listener check the partition's quorum.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A node that is hidden for less may only have restarted.
+const BROKEN_LINK_AFTER: Duration = Duration::from_secs(1);
 
 /// The latest result of a query that all requests share.
 struct Shared<T> {
@@ -103,8 +105,8 @@ impl<T> Shared<T> {
 #[derive(Default)]
 pub(crate) struct Status {
     up: BTreeSet<NodeId>,
-    /// The nodes that keep failing to answer this one, although others hear them.
-    hidden: BTreeSet<NodeId>,
+    /// The nodes that keep failing to answer this one, although others hear them: since when, and for how long.
+    hidden: BTreeMap<NodeId, (Instant, Duration)>,
     /// This node cannot speak for the cluster.
     pub(crate) is_minority: bool,
     pub(crate) logs: BTreeMap<GroupId, LogStatus>,
@@ -116,12 +118,22 @@ impl Status {
     }
 
     fn may_be_up(&self, node: NodeId) -> bool {
-        self.is_minority || self.up.is_empty() || is_up(self, node) || self.hidden.contains(&node)
+        self.is_minority
+            || self.up.is_empty()
+            || is_up(self, node)
+            || self.hidden.contains_key(&node)
+    }
+
+    /// Whether a request would wait in vain: the log lacks a quorum, or its leader is behind a broken link.
+    fn is_leaderless(&self, id: GroupId, log: &Log) -> bool {
+        let is_lost = |it| (self.hidden.get(it)).is_some_and(|it| it.1 >= BROKEN_LINK_AFTER);
+        let is_unknown = self.logs.get(&id).is_some_and(|it| it.leader.is_none());
+        lacks_quorum(self, id, log) || is_unknown && log.voters.iter().any(is_lost)
     }
 
     /// Whether a node that this one cannot reach is likely to reach the log's leader.
     pub(crate) fn defers_to(&self, node: NodeId, log: &Log) -> bool {
-        self.hidden.contains(&node)
+        self.hidden.contains_key(&node)
             || self.is_minority && !self.up.contains(&node) && !self.has_majority(&log.voters)
     }
 }
@@ -376,13 +388,16 @@ impl Cluster {
     /// Runs the queries that [`view`](Self::view) asks for.
     pub(crate) async fn run_surveys(&self) {
         let status = async |previous: Option<Rc<Status>>| {
+            let began_at = Instant::now();
             let (found, mut status) = (self.client.cluster_status().await, Status::default());
             status.logs = found.logs.into_values().map(|it| (it.id, it)).collect();
             for it in &found.nodes {
                 if it.fault.is_none() {
                     status.up.insert(it.id);
                 } else if it.is_heard && previous.as_ref().is_none_or(|old| !is_up(old, it.id)) {
-                    status.hidden.insert(it.id);
+                    let old = previous.as_ref().and_then(|old| old.hidden.get(&it.id));
+                    let since = old.map_or(began_at, |it| it.0);
+                    status.hidden.insert(it.id, (since, since.elapsed()));
                 }
             }
             // A node that does not answer itself in time is only busy.
@@ -423,7 +438,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a recent survey found the log without a quorum. If so, another one is started.
+    /// Whether a recent survey found no way to a leader of the log. If so, another one is started.
     pub(crate) fn is_leaderless(&self, log: &str) -> bool {
         // A survey that this node did not answer itself says nothing about the others.
         let status = self
@@ -434,7 +449,7 @@ impl Cluster {
         let is_leaderless = status.is_some_and(|status| {
             let (group, topology) = (self.client.log_id(log), self.topology());
             let log = group.and_then(|group| topology.logs.get_key_value(&group));
-            log.is_some_and(|(id, log)| lacks_quorum(&status, *id, log))
+            log.is_some_and(|(id, log)| status.is_leaderless(*id, log))
         });
         if is_leaderless {
             self.survey.status.wanted.notify_one();
@@ -442,7 +457,7 @@ impl Cluster {
         is_leaderless
     }
 
-    /// Waits for a request to a log, but gives up once the log is found without a quorum.
+    /// Waits for a request to a log, but gives up once a survey finds no way to a leader.
     pub(crate) async fn unless_leaderless<T>(
         &self,
         log: &str,

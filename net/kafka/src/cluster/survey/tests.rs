@@ -46,10 +46,13 @@ fn no_listener_sends_clients_to_a_half_broken_node() {
             state.replicas.extend(role.map(|it| (node, it)));
             state.leader = state.leader.or((found == 'L').then_some(node));
             status.up.extend(role.map(|_| node));
-            status.hidden.extend((found == 'h').then_some(node));
+            let hidden = (node, (Instant::now(), BROKEN_LINK_AFTER));
+            status.hidden.extend((found == 'h').then_some(hidden));
             (leases.addresses.entry(DEFAULT.into()).or_default()).insert(node, port.advertised());
         }
         status.is_minority = is_up(&status, own) && topology.is_minority(|it| is_up(&status, it));
+        let refuses = is_up(&status, own) && status.is_leaderless(GroupId(1), &log);
+        assert_eq!(refuses, status.is_minority || found == "hFC", "{fault}");
         leases.coordinator = Some(NodeId(coordinator));
         let view = View::new(own, &port, Rc::new(status), &leases);
         let partition = describe_partition(&view, own, &topology, (GroupId(1), &log));
