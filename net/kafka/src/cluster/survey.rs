@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use kafka_protocol::messages::BrokerId;
 use ringwood_core::catalog::access::KAFKA_LEASE_PREFIX;
 use ringwood_core::id::{GroupId, NodeId};
-use ringwood_core::topology::Log;
+use ringwood_core::topology::{Log, Topology, topic_of};
 use ringwood_net::client::lease::{LeaseError, LeaseInfo, LeaseRefusal, Owner};
 use ringwood_net::client::{Client, LogStatus, ReplicaState};
 use tokio::sync::{Notify, watch};
@@ -124,11 +124,29 @@ impl Status {
             || self.hidden.contains_key(&node)
     }
 
-    /// Whether a request would wait in vain: the log lacks a quorum, or its leader is behind a broken link.
-    fn is_leaderless(&self, id: GroupId, log: &Log) -> bool {
+    /// Whether the log's leader seems to be behind a broken link.
+    fn hides_leader(&self, id: GroupId, log: &Log) -> bool {
         let is_lost = |it| (self.hidden.get(it)).is_some_and(|it| it.1 >= BROKEN_LINK_AFTER);
         let is_unknown = self.logs.get(&id).is_some_and(|it| it.leader.is_none());
-        lacks_quorum(self, id, log) || is_unknown && log.voters.iter().any(is_lost)
+        is_unknown && log.voters.iter().any(is_lost)
+    }
+
+    /// If a broken link hides a partition's leader, a follower of the groups, which is at neither end of it.
+    pub(crate) fn next_coordinator(
+        &self,
+        topology: &Topology,
+        groups: GroupId,
+        has_listener: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let mut partitions = topology
+            .logs
+            .iter()
+            .filter(|it| topic_of(&it.1.name).is_some());
+        partitions.find(|(id, log)| self.hides_leader(**id, log))?;
+        let log = topology.logs.get(&groups)?;
+        let leader = self.logs.get(&groups)?.leader?;
+        (log.voters.iter().copied())
+            .find(|&it| it != leader && is_in_sync(self, groups, log, it) && has_listener(it))
     }
 
     /// Whether a node that this one cannot reach is likely to reach the log's leader.
@@ -183,7 +201,7 @@ impl Survey {
         self.leases.wanted.notify_one();
     }
 
-    pub(super) async fn recent_status(&self) -> Rc<Status> {
+    pub(crate) async fn recent_status(&self) -> Rc<Status> {
         match self.status.recent() {
             Some(status) => status,
             None => self.status.get(STATUS_WAIT).await,
@@ -449,7 +467,9 @@ impl Cluster {
         let is_leaderless = status.is_some_and(|status| {
             let (group, topology) = (self.client.log_id(log), self.topology());
             let log = group.and_then(|group| topology.logs.get_key_value(&group));
-            log.is_some_and(|(id, log)| status.is_leaderless(*id, log))
+            log.is_some_and(|(id, log)| {
+                lacks_quorum(&status, *id, log) || status.hides_leader(*id, log)
+            })
         });
         if is_leaderless {
             self.survey.status.wanted.notify_one();

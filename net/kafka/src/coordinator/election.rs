@@ -23,6 +23,10 @@ pub(super) const COORDINATOR_TTL: Duration = Duration::from_secs(5);
 pub(super) const STAND_IN_DELAY: Duration = Duration::from_secs(1);
 /// How often a listener asks its client whether its node is removed. That copies the names of all logs.
 const LIST_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a coordinator of transactions looks for broken links.
+const LINK_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// The pause after a handover, because the other nodes may not reach that leader either.
+const HANDOVER_PAUSE: Duration = Duration::from_secs(60);
 
 impl Coordinator {
     pub(crate) async fn coordinate(&self) {
@@ -31,6 +35,7 @@ impl Coordinator {
                 biased;
                 () = self.await_unlisted() => {}
                 () = self.compete() => {}
+                () = self.avoid_broken_links() => {}
             }
             self.stop_coordinating();
             sleep(LIST_INTERVAL).await;
@@ -42,6 +47,30 @@ impl Coordinator {
         while (self.cluster.client().cluster().nodes.iter()).any(|it| it.id == self.cluster.node())
         {
             sleep(LIST_INTERVAL).await;
+        }
+    }
+
+    /// Transactions need a link between the coordinator and every partition's leader.
+    async fn avoid_broken_links(&self) {
+        let (client, survey) = (self.cluster.client(), self.cluster.survey());
+        loop {
+            sleep(LINK_CHECK_INTERVAL).await;
+            if !self.leadership.leads(LOG) || self.groups.borrow().transactions.count() == 0 {
+                continue;
+            }
+            let (status, topology) = (survey.recent_status().await, self.cluster.topology());
+            if let Some(log) = client.log_id(LOG)
+                && let Some(next) =
+                    status.next_coordinator(&topology, log, |it| survey.has_listener(it))
+                && let Ok(()) = client
+                    .transfer_leadership(LOG, topology.name_of(next))
+                    .await
+            {
+                (self.log).warn(
+                    "this node hands over the coordination: it cannot reach a partition's leader",
+                );
+                sleep(HANDOVER_PAUSE).await;
+            }
         }
     }
 

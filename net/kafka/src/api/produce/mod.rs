@@ -217,7 +217,7 @@ impl<'a> Producer<'a> {
             Some(Err(_)) => Err(Code::RequestTimedOut.into()),
             _ => Err(Error::new(
                 Code::NotLeaderOrFollower,
-                "the partition has no quorum",
+                "this broker reaches no leader of the partition",
             )),
         };
         if let (Err(_), Some((stream, producer))) = (&admitted, &stream) {

@@ -2,7 +2,7 @@
 
 use ringwood_core::id::ShardId;
 use ringwood_core::placement::Placement;
-use ringwood_core::topology::{CATALOG, Topology, Voter};
+use ringwood_core::topology::{CATALOG, Voter};
 
 use super::*;
 use crate::api::metadata::describe_partition;
@@ -34,7 +34,9 @@ fn no_listener_sends_clients_to_a_half_broken_node() {
     });
     let mut topology = Topology::fixed(&voters, &[], &Placement::SINGLE);
     let log = Log::new("t-0", ShardId(0), nodes.into());
-    topology.logs.insert(CATALOG, log.clone().into());
+    topology.logs = [CATALOG, GroupId(1)]
+        .map(|it| (it, log.clone().into()))
+        .into();
     let port = Port::new(DEFAULT, ([127, 0, 0, 1], 9092).into());
     for (fault, own, found, coordinator, expected) in TABLE {
         let (own, mut status, mut leases) = (NodeId(own), Status::default(), Leases::default());
@@ -51,8 +53,10 @@ fn no_listener_sends_clients_to_a_half_broken_node() {
             (leases.addresses.entry(DEFAULT.into()).or_default()).insert(node, port.advertised());
         }
         status.is_minority = is_up(&status, own) && topology.is_minority(|it| is_up(&status, it));
-        let refuses = is_up(&status, own) && status.is_leaderless(GroupId(1), &log);
-        assert_eq!(refuses, status.is_minority || found == "hFC", "{fault}");
+        // The catalog stands for the groups, which this node leads.
+        status.logs.entry(CATALOG).or_default().leader = Some(own);
+        let next = status.next_coordinator(&topology, CATALOG, |_| true);
+        assert_eq!(next, (found == "hFC").then_some(NodeId(2)), "{fault}");
         leases.coordinator = Some(NodeId(coordinator));
         let view = View::new(own, &port, Rc::new(status), &leases);
         let partition = describe_partition(&view, own, &topology, (GroupId(1), &log));
