@@ -5,9 +5,10 @@ use crate::fitness::{Duty, judge};
 use crate::frame::code::ReplicaState;
 use crate::id::NodeId;
 
-/// One line for each reason why the node is not ready.
+/// One line for each reason why the node is not ready for the duty.
 pub fn obstacles<'a>(
     me: NodeId,
+    duty: Duty,
     shards: impl Iterator<Item = &'a Observation> + Clone,
 ) -> Vec<String> {
     let shards = || shards.clone();
@@ -16,8 +17,8 @@ pub fn obstacles<'a>(
     }
     // A broken link may be the other end's fault.
     let own = shards().flat_map(|it| &it.obstacles);
-    if let Err(it) = judge(Duty::Vote, own.filter(|it| it.peer().is_none()).cloned()) {
-        return vec![format!("this node, {}, cannot vote", it.words().1)];
+    if let Err(it) = judge(duty, own.filter(|it| it.peer().is_none()).cloned()) {
+        return vec![format!("this node, {}, is unfit", it.words().1)];
     }
     let sum =
         |count: &dyn Fn(&ReplicaCounts) -> u64| shards().map(|it| count(&it.replicas)).sum::<u64>();

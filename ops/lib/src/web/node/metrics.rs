@@ -16,6 +16,7 @@ use prometheus_client::metrics::MetricType::{Counter, Gauge};
 use prometheus_client::registry::Registry;
 use ringwood_core::catalog::Expiries;
 use ringwood_core::fitness;
+use ringwood_core::fitness::Duty;
 use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
 use ringwood_core::gossip::State;
 use ringwood_core::id::Nanos;
@@ -106,7 +107,7 @@ impl Scrape {
         out.info("node_info", "The node's identity and release.", &labels)?;
         let started = self.started_at.duration_since(UNIX_EPOCH).unwrap_or_default();
         out.gauge("start_time_seconds", "When the node started, in Unix time.", started.as_secs())?;
-        let is_ready = readiness::obstacles(self.id, self.node.shards.iter().map(|it| &it.state)).is_empty();
+        let is_ready = readiness::obstacles(self.id, Duty::Vote, self.node.shards.iter().map(|it| &it.state)).is_empty();
         out.gauge("ready", "Whether /readyz succeeds.", u64::from(is_ready))?;
         out.gauge("alarms", "Alarms that 'ringwood status' lists, over all shards.", self.sum(|it| it.alarms.len() as u64))?;
         let own = self.shards().flat_map(|it| &it.obstacles).filter(|it| it.peer().is_none()).cloned();

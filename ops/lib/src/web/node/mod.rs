@@ -35,6 +35,7 @@ use axum::{Extension, Json, Router};
 use prometheus_client::encoding::prometheus_text;
 use ringwood_core::catalog::access::Need;
 use ringwood_core::catalog::access::acl::{Kind, Operation};
+use ringwood_core::fitness::Duty;
 use ringwood_core::shard::readiness;
 use ringwood_core::topology::Topology;
 use ringwood_kafka::{ConsumerGroup, Counters};
@@ -203,7 +204,8 @@ async fn livez(State(context): State<Arc<Context>>) -> Result<&'static str, Refu
 
 async fn readyz(State(context): State<Arc<Context>>) -> Result<&'static str, Refusal> {
     let shards = context.observation().await?.shards;
-    match &readiness::obstacles(context.observer.id, shards.iter().map(|it| &it.state))[..] {
+    let shards = shards.iter().map(|it| &it.state);
+    match &readiness::obstacles(context.observer.id, Duty::Vote, shards)[..] {
         [] => Ok("ok\n"),
         obstacles => Err(unavailable(&obstacles.join("\n"))),
     }

@@ -10,6 +10,7 @@ use std::net::ToSocketAddrs;
 use std::sync::Arc;
 
 use axum::extract::State;
+use ringwood_core::fitness::Duty;
 use ringwood_core::id::NodeId;
 use ringwood_core::shard::readiness;
 use ringwood_core::topology::Topology;
@@ -23,7 +24,8 @@ static RESOLVER: Mutex<()> = Mutex::const_new(());
 pub(super) async fn probe(State(context): State<Arc<Context>>) -> Result<&'static str, Refusal> {
     let (me, node) = (context.observer.id, context.observation().await?);
     let topology = Arc::clone(&node.shards[0].state.topology);
-    let mut obstacles = readiness::obstacles(me, node.shards.iter().map(|it| &it.state));
+    let mut obstacles =
+        readiness::obstacles(me, Duty::Commit, node.shards.iter().map(|it| &it.state));
     // After the loss of its volume, a pod runs a new node without replicas while the member is down.
     let mut others = topology.nodes.iter().filter(|(id, _)| **id != me);
     if others.any(|(_, it)| it.name == context.observer.name) {
