@@ -312,6 +312,13 @@ impl Client {
     /// Like [`safe_to_stop`](Self::safe_to_stop), for stopping all of these nodes at once. A node of
     /// release 0.1.3 answers only for one.
     pub async fn safe_to_stop_all(&self, nodes: &[String]) -> Result<(), CatalogError> {
+        // A node with a broken link takes the other end for dead, so ask a sound one that stays.
+        let Overview { members, level, .. } = self.overview().await?;
+        let stays =
+            |it: &&MemberView| it.unfit.is_empty() && it.holds_catalog && !nodes.contains(&it.name);
+        if let Some(member) = members.iter().find(stays).filter(|_| level >= Level::V5.0) {
+            self.shared().calls.prefer(&member.address);
+        }
         let request = match nodes {
             [node] => Request::SafeToStop(node.clone()),
             _ => Request::SafeToStopAll(nodes.to_vec()),

@@ -405,7 +405,7 @@ impl Calls {
         (opened.await).unwrap_or_else(|| Err(io::Error::other(CatalogError::Closed)))
     }
 
-    fn prefer(&self, address: &str) {
+    pub(super) fn prefer(&self, address: &str) {
         let mut nodes = lock(&self.nodes);
         if let Some(at @ 1..) = nodes.addresses.iter().position(|it| it == address) {
             Arc::make_mut(&mut nodes.addresses).rotate_left(at);
