@@ -89,19 +89,6 @@ impl FetchedBlocks {
         self.slices.iter().map(Bytes::len).sum()
     }
 
-    /// Copies the blocks if they are in several slices.
-    #[must_use]
-    pub fn into_fetched(self) -> Fetched {
-        Fetched {
-            blocks: match &self.slices[..] {
-                [only] => only.clone(),
-                slices => slices.concat().into(),
-            },
-            end_offset: self.end_offset,
-            first_offset: self.first_offset,
-        }
-    }
-
     /// What must be fetched before the records can be read. A stub is alone in its reply.
     #[must_use]
     pub fn fragments(&self) -> Option<Fragments> {
