@@ -24,6 +24,8 @@ mod search;
 mod starts;
 mod symmetry;
 mod table;
+#[path = "../it/raft/text.rs"]
+mod text;
 mod turn;
 mod violation;
 mod wire;

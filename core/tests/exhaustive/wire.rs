@@ -111,44 +111,6 @@ impl fmt::Debug for Wire {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}->{} ", self.from, self.to)?;
         match &*self.body {
-            Body::Message(Message::VoteRequest {
-                pre,
-                transfer,
-                term,
-                last_index,
-                last_term,
-            }) => {
-                let kind = if *pre { "pre-vote" } else { "vote" };
-                let why = if *transfer { " (transfer)" } else { "" };
-                write!(f, "{kind} in {term}{why}? last {last_index}@{last_term}")
-            }
-            Body::Message(Message::VoteReply {
-                pre,
-                granted,
-                term,
-                voter_term,
-            }) => {
-                let kind = if *pre { "pre-vote" } else { "vote" };
-                let answer = if *granted { "yes" } else { "no" };
-                write!(f, "{kind} in {term}: {answer}, is in {voter_term}")
-            }
-            Body::Message(Message::AppendAck {
-                term,
-                matched: true,
-                index,
-                ..
-            }) => write!(f, "in {term}: has through {index}"),
-            Body::Message(Message::AppendAck {
-                term,
-                index,
-                conflict_term,
-                prev_index,
-                ..
-            }) => write!(
-                f,
-                "in {term}: no match at {prev_index}, try {index}@{conflict_term}"
-            ),
-            Body::Message(Message::TimeoutNow { term }) => write!(f, "take over from {term}"),
             Body::Message(Message::StateReport(report)) | Body::Report(report, _) => {
                 let kind = if report.is_reply {
                     "reports"
@@ -162,6 +124,7 @@ impl fmt::Debug for Wire {
                     "{kind} in {term} at {index}@{last}, commit {commit}, {doubt:?}"
                 )
             }
+            Body::Message(message) => f.write_str(&super::text::message_text(message)),
             Body::Append {
                 term,
                 prev: (index, prev_term),

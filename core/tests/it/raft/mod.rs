@@ -10,6 +10,7 @@ mod oracle;
 mod payload;
 mod scripts;
 mod single_replica;
+mod text;
 mod unsure;
 mod votes;
 mod world;

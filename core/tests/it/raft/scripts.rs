@@ -25,10 +25,11 @@ use std::path::Path;
 
 use ringwood_core::id::{GroupId, Index, Nanos, NodeId, Term};
 use ringwood_core::log::{Entry, HardState};
-use ringwood_core::raft::{After, Message, Output, Role};
+use ringwood_core::raft::{After, Output, Role};
 
 use super::host::{Did, Host, Wire, node};
 use super::oracle::Oracle;
+use super::text::message_text;
 
 #[derive(Default)]
 struct Stage {
@@ -291,7 +292,7 @@ impl Stage {
                 message,
                 after: After::Stored(lsn),
             }) => {
-                let text = wire_text(&Wire::Message(*message));
+                let text = message_text(message);
                 format!("{me} holds for {to} until {lsn} is stored: {text}")
             }
             Did::Output(Output::BecameLeader { term }) => {
@@ -385,48 +386,8 @@ fn output_text(output: &Output) -> Option<String> {
 
 fn wire_text(wire: &Wire) -> String {
     match wire {
-        Wire::Message(Message::VoteRequest {
-            pre,
-            transfer,
-            term,
-            last_index,
-            last_term,
-        }) => {
-            let kind = if *pre { "pre-vote" } else { "vote" };
-            let why = if *transfer { " for a transfer" } else { "" };
-            format!("{kind} in term {term}{why}? last {last_index}@{last_term}")
-        }
-        Wire::Message(Message::VoteReply {
-            pre,
-            granted,
-            term,
-            voter_term,
-        }) => {
-            let kind = if *pre { "pre-vote" } else { "vote" };
-            let answer = if *granted { "yes" } else { "no" };
-            format!("{kind} in term {term}: {answer}, being in {voter_term}")
-        }
-        Wire::Message(Message::AppendAck {
-            term,
-            matched: true,
-            index,
-            ..
-        }) => {
-            format!("matched {index} in term {term}")
-        }
-        Wire::Message(Message::AppendAck {
-            term,
-            index,
-            conflict_term,
-            prev_index,
-            ..
-        }) => {
-            format!("no match at {prev_index}, try {index}@{conflict_term}, in term {term}")
-        }
-        Wire::Message(Message::TimeoutNow { term }) => format!("take over from term {term}"),
-        Wire::Message(Message::StateReport(report)) | Wire::Report(report, _) => {
-            format!("{report:?}")
-        }
+        Wire::Message(message) => message_text(message),
+        Wire::Report(report, _) => format!("{report:?}"),
         Wire::Append {
             term,
             prev,
