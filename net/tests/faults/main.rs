@@ -6,7 +6,6 @@ mod fuse;
 mod fuse_disk;
 mod killed;
 mod load;
-mod loop_devices;
 mod paused;
 mod power;
 mod processes;
