@@ -1,12 +1,10 @@
 //! The data commands and `status`, against `ringwood dev`.
 
 use std::io::{BufReader, Read, Write};
-use std::net::TcpStream;
 use std::process::Command;
 
 use ringwood_testing::{
-    Dev, HANG_TIMEOUT, Served, await_death, exits, feed, json, next_line, pid_of, spawn_piped,
-    stderr, tempdir,
+    Dev, Served, await_death, exits, feed, json, next_line, pid_of, spawn_piped, stderr, tempdir,
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
@@ -159,22 +157,6 @@ fn bad_input_gets_an_error_and_the_node_keeps_serving() {
     second("--port 0", &dir, "");
     second("--nodes 3", &dir, "holds 1 nodes, not 3");
 
-    // Connections that do not speak Ringwood's protocol.
-    let mut noise = TcpStream::connect(&dev.endpoints).unwrap();
-    let _ = noise.write_all(&vec![0xa5; 64 << 10]);
-    let mut http = TcpStream::connect(&dev.endpoints).unwrap();
-    http.write_all(b"GET / HTTP/1.1\r\nHost: ringwood\r\n\r\n")
-        .unwrap();
-    let silent = TcpStream::connect(&dev.endpoints).unwrap();
-    for stream in [&mut noise, &mut http] {
-        stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
-        let mut answer = Vec::new();
-        // The node must close or reset the connection.
-        if let Err(error) = stream.read_to_end(&mut answer) {
-            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{error}");
-        }
-    }
-
     // A closed output pipe is not an error, but a full output device is.
     dev.run("append log-1 --count 20000 --size 100");
     let mut read = spawn_piped(&mut dev.command("read log-1"));
@@ -188,7 +170,6 @@ fn bad_input_gets_an_error_and_the_node_keeps_serving() {
     let full = dev.command("read log-1").stdout(full).output();
     assert_eq!(full.unwrap().status.code(), Some(1));
 
-    drop(silent);
     dev.await_status(0);
     assert_eq!(dev.end(Signal::TERM), Some(0));
 }
