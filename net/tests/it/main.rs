@@ -8,5 +8,4 @@ mod local;
 mod log_handle;
 mod slow_links;
 mod tails;
-mod trim;
 mod work_queue;

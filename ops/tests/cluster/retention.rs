@@ -43,6 +43,35 @@ fn retention_by_age_expires_quiet_logs() {
 }
 
 #[test]
+fn a_node_that_was_down_catches_up_with_a_trimmed_log() {
+    let mut fleet = Fleet::start(3, "--logs t-0 --shards 1").with_long_timeout();
+    fleet.change("topic alter t -c retention.bytes=1000000000 -c segment.bytes=4194304");
+    fleet.run("append t-0 --count 5");
+    fleet.running.remove("n3").unwrap().end();
+    fleet.run("append t-0 --count 135 --size 128KiB");
+    let segments = |number| {
+        ["n1", "n2"].map(|it| {
+            fleet
+                .dir(&format!("{it}/log-1/segment-{number:08}"))
+                .exists()
+        })
+    };
+    eventually("segments are written", || segments(2) == [true; 2]);
+    let kept = fleet.run("read t-0 --from 70");
+    fleet.run("log trim t-0 --before 70");
+    eventually("the first segment is deleted", || segments(0) == [false; 2]);
+
+    // The records that n3 needs next are trimmed everywhere.
+    fleet.serve("n3", "");
+    fleet.feed("append t-0", "next\n");
+    eventually("n3 leads", || {
+        fleet.succeeds("leader transfer t-0 n3 --yes")
+    });
+    fleet.fails(5, "read t-0 --from 0", "--from 70");
+    assert!(fleet.run("read t-0") == kept + "next\n");
+}
+
+#[test]
 fn trimming_frees_a_full_disk_whose_logs_have_one_segment_each() {
     let home = tempdir();
     let Some(file_systems) = file_systems(home.path(), 1) else {
