@@ -121,7 +121,7 @@ pub(super) const STORIES: [Story; 4] = [
             (
                 "The result",
                 "Raft is still in term 1, with the same leader. Without pre-vote it loses no write either, \
-                 but holds election after election. The bully cluster has lost a write that its \
+                 but holds election after election and refuses d. The bully cluster has lost a write that its \
                  second leader acknowledged.",
             ),
         ],

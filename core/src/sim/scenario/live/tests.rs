@@ -140,6 +140,7 @@ fn a_flapping_link_causes_an_election_only_without_pre_vote() {
             .all(|it| !it.text.contains("pre-vote"))
     );
     assert!(without.nodes.iter().all(|it| it.term > Some(5)));
+    assert!(records(without, Outcome::Refused).contains(&"d"));
     assert!(records(without, Outcome::Lost).is_empty());
     assert!(has_event(&last.raft, "Node 2's pre-vote is refused"));
     assert!(last.raft.nodes.iter().all(|it| it.term == Some(1)));
