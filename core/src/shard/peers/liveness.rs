@@ -53,7 +53,6 @@ struct PeerLink {
     round_trips: Samples,
     fastest: Fastest,
     losses: Losses,
-    linked_at: Nanos,
     /// An outage that is not reviewed yet, and the end of the last one that mattered.
     outage: Option<Outage>,
     outage_at: Option<Nanos>,
@@ -150,7 +149,6 @@ impl Liveness {
             round_trips: Samples::new(),
             fastest: Fastest::UNKNOWN,
             losses: Losses::default(),
-            linked_at: now,
             outage: None,
             outage_at: None,
             challenge: None,

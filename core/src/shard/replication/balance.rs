@@ -82,7 +82,7 @@ pub(super) struct LogView<'a> {
 }
 
 /// The leader balancer of one shard.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Balancer {
     me: NodeId,
     shard: ShardId,
@@ -113,14 +113,9 @@ impl Balancer {
             shard,
             is_enabled: true,
             forced_until: now,
-            peers: BTreeMap::new(),
             revision: (0, now),
-            quotas: None,
             round_at: now,
-            kept: BTreeMap::new(),
-            moving: BTreeMap::new(),
-            settled: None,
-            move_count: 0,
+            ..Self::default()
         }
     }
 

@@ -1,8 +1,8 @@
 //! Leadership transfers: for balance, from a drained, full or overrun node, from one that is cut off from
-//! the archive or whose certificate has expired, on request, and at shutdown.
+//! the archive or a replica or whose certificate has expired, on request, and at shutdown.
 
 use super::Replication;
-use super::balance::{Balancer, LogView};
+use super::balance::LogView;
 use crate::fitness::{Duty, Obstacle, may_lead};
 use crate::frame::Lane;
 use crate::frame::client::{ArchivedTransfer, TransferReply};
@@ -44,9 +44,9 @@ impl Replication<'_> {
         {
             return;
         }
+        let unlinked = self.find_unlinked();
         // The plan borrows the rest of this component.
-        let spare = Balancer::new(now, self.cx.config.me, self.cx.config.shard);
-        let mut balancer = std::mem::replace(&mut self.replication.balancer, spare);
+        let mut balancer = std::mem::take(&mut self.replication.balancer);
         let logs = || {
             self.replicas.groups.iter().map(|group| LogView {
                 group: group.id(),
@@ -60,6 +60,9 @@ impl Replication<'_> {
             })
         };
         let slots = self.replicas.groups.slots();
+        let liveness = &self.peers.liveness;
+        let troubled = liveness.troubled(now);
+        let others = |at: usize| self.replicas.groups[slots[at]].raft().membership().others();
         let can_take = |at: usize, peer| {
             let (slot, group) = (slots[at], &self.replicas.groups[slots[at]]);
             // Without a writable or faster quorum no leader is better than another, so only a drain moves it.
@@ -76,12 +79,25 @@ impl Replication<'_> {
                 Err(Obstacle::DiskSlow) => is_full && !is_drained,
                 Err(it) => affects_clients(it),
             };
-            helps && is_acceptable && self.is_caught_up(slot, peer)
+            let lacks = |it: NodeId| {
+                !troubled.contains(&it.0)
+                    && liveness
+                        .report(now, peer)
+                        .is_some_and(|list| list.contains(&it.0))
+            };
+            let is_linked = is_leaving || !others(at).any(lacks);
+            helps && is_linked && is_acceptable && self.is_caught_up(slot, peer)
         };
         let epoch = self.replicas.quiescence.change_count;
         let (me, mut handed_over) = (self.cx.config.me, Vec::new());
-        if self.judge(me, Duty::LeadTiered).is_err_and(affects_clients) && !is_leaving {
-            let can_take = |at, peer| can_take(at, peer) && self.can_lead(slots[at], me).is_err();
+        let fails_clients = self.judge(me, Duty::LeadTiered).is_err_and(affects_clients);
+        if (fails_clients || !unlinked.is_empty()) && !is_leaving {
+            let is_better = |at: usize, peer| {
+                let reaches =
+                    |it: NodeId| unlinked.contains(&it) && liveness.reports_clean(now, peer, it);
+                fails_clients && self.can_lead(slots[at], me).is_err() || others(at).any(reaches)
+            };
+            let can_take = |at, peer| is_better(at, peer) && can_take(at, peer);
             handed_over = balancer.plan_drain(now, logs(), can_take);
         }
         let moves = match is_leaving {

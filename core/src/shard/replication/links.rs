@@ -1,12 +1,16 @@
 //! Leadership on bad links: probes, challenges to an idle leader, and handover after packet loss.
 
 use super::Replication;
+use crate::fitness::Obstacle;
 use crate::frame::Lane;
 use crate::frame::v2::{self, Probe};
 use crate::id::{GroupId, Nanos, NodeId};
 use crate::raft::Membership;
+use crate::topology::Level;
 
 const CHECK_INTERVAL: Nanos = Nanos::from_millis(100);
+/// While a link is broken, probes tell the peers so, and ask for their links.
+const ASK_INTERVAL: Nanos = Nanos::from_millis(2_000);
 /// A transfer needs a successor that is up to date. If loss prevents that for so long, the leader
 /// resigns.
 const TRANSFER_TIME: Nanos = Nanos::from_millis(1_000);
@@ -14,6 +18,7 @@ const TRANSFER_TIME: Nanos = Nanos::from_millis(1_000);
 #[derive(Debug, Default)]
 pub(super) struct LinkWatch {
     check_at: Nanos,
+    ask_at: Nanos,
     /// Since when some group has had a voter with better links.
     worse_since: Option<Nanos>,
 }
@@ -77,6 +82,26 @@ impl Replication<'_> {
             self.replication.links.check_at = now.after(CHECK_INTERVAL);
             self.leave_lossy_links();
         }
+    }
+
+    /// The nodes that have long been silent here, although a peer reaches them. Below level 5 there are none,
+    /// because an older peer would hand the logs back.
+    pub(super) fn find_unlinked(&mut self) -> Vec<NodeId> {
+        let (now, links) = (self.cx.now, self.peers.liveness.bad_links(self.cx.now));
+        let broken = links.filter(|it| matches!(it, Obstacle::BrokenLink(_)));
+        let mut broken = Vec::from_iter(broken.filter_map(|it| it.peer()));
+        if broken.is_empty() || self.cx.topology.level < Level::V5 {
+            return Vec::new();
+        }
+        let mut peers = self.peers.nodes().to_vec();
+        peers.retain(|it| !broken.contains(it));
+        if now >= self.replication.links.ask_at {
+            self.replication.links.ask_at = now.after(ASK_INTERVAL);
+            (peers.iter()).for_each(|it| self.send_probe(*it, now.0, false));
+        }
+        let liveness = &self.peers.liveness;
+        broken.retain(|to| peers.iter().any(|it| liveness.reports_clean(now, *it, *to)));
+        broken
     }
 
     /// Whether this node reaches a quorum only over lossy links, and `peer` has clean ones to a quorum

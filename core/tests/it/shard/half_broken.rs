@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use ringwood_core::catalog::{Catalog, Health};
+use ringwood_core::catalog::{Catalog, Duty, Health};
 use ringwood_core::frame::code::Outcome;
 use ringwood_core::id::GroupId;
 use ringwood_core::shard::observe::ElectionCause;
 use ringwood_core::shard::{Event, Input, Shortage, readiness};
+use ringwood_core::topology::Level;
 
 use crate::support::{Cluster, id, ids};
 
@@ -94,15 +95,20 @@ fn only_the_faulty_node_is_unfit_and_a_safe_stop_leaves_a_log_that_commits() {
 
 #[test]
 fn http_probes_pass_only_on_nodes_that_store_what_the_leader_sends() {
-    for (fault, reason, _) in FAULTS {
+    for (fault, reason, duties) in FAULTS {
         let (mut cluster, _) = broken(3, fault);
         (cluster.cut).extend(cluster.cut.clone().iter().map(|it| (it.1, it.0)));
         cluster.run(2_000);
         let leader = committer(&mut cluster, 4_000).unwrap();
         for node in 0..if fault == "dead" { 2 } else { 3 } {
-            let fails = cluster.cut.contains(&(leader, node)) || (node, reason) == (2, "disk_hung");
-            let found = readiness::obstacles(id(node), [cluster.nodes[node].observe()].iter());
-            assert_eq!(!found.is_empty(), fails, "{fault}, {node}: {found:?}");
+            let shards = [cluster.nodes[node].observe()];
+            // `/readyz`, and `/readyz/rollout`.
+            for (name, duty) in [("vote", Duty::Vote), ("commit", Duty::Commit)] {
+                let fails = cluster.cut.contains(&(leader, node))
+                    || node == 2 && reason != "broken_link" && duties.contains(name);
+                let found = readiness::obstacles(id(node), duty, shards.iter());
+                assert_eq!(!found.is_empty(), fails, "{fault}, {node}: {found:?}");
+            }
         }
     }
 }
@@ -130,4 +136,21 @@ fn a_leader_that_stops_is_drained_or_loses_its_replica_hands_over_to_a_fit_node(
             assert!(committer(&mut cluster, 500).is_some(), "{fault}, {command}");
         }
     }
+}
+
+#[test]
+fn the_node_between_the_ends_of_a_broken_link_leads_until_that_is_repaired() {
+    let mut cluster = Cluster::new(3);
+    cluster.publish(|it| it.level = Level::V5);
+    (0..3).for_each(|_| _ = cluster.create(&[0, 1, 2]));
+    let leaders = |it: &mut Cluster| [1, 2, 3].map(|log| it.leader(GroupId(log)));
+    cluster.run(1_000);
+    cluster.cut.extend([(0, 2), (2, 0)]);
+    cluster.run(10_000);
+    for _ in 0..100 {
+        cluster.run(100);
+        assert_eq!(leaders(&mut cluster), [1; 3]);
+    }
+    cluster.cut.clear();
+    cluster.until("balance", |it| leaders(it) != [1; 3]);
 }

@@ -115,7 +115,8 @@ impl Liveness {
     pub(crate) fn troubled(&self, now: Nanos) -> Vec<u64> {
         let links = self.links.iter().filter(|(_, link)| {
             !link.is_heard(now)
-                || now.since(link.linked_at) < LOSSY_WINDOW
+                || now.since(link.stable_since.unwrap_or(now)) < LOSSY_WINDOW
+                || now.since(link.last_echo.0) >= LOSSY_WINDOW
                 || link.losses.times[0].is_some_and(|at| now.since(at) < CLEAN_AFTER)
         });
         links
@@ -126,15 +127,14 @@ impl Liveness {
 
     /// Whether `peer` has recently reported a clean link to `other`.
     pub(crate) fn reports_clean(&self, now: Nanos, peer: NodeId, other: NodeId) -> bool {
-        let report = self
-            .links
-            .get(&peer)
-            .and_then(|link| link.losses.troubled.as_ref());
-        report.is_some_and(|(at, list)| {
-            now.since(*at) < LOSSY_WINDOW
-                && list.len() < TROUBLED_COUNT_MAX
-                && !list.contains(&other.0)
-        })
+        let list = self.report(now, peer);
+        list.is_some_and(|it| it.len() < TROUBLED_COUNT_MAX && !it.contains(&other.0))
+    }
+
+    /// The troubled links of `peer`, if it has recently reported them.
+    pub(crate) fn report(&self, now: Nanos, peer: NodeId) -> Option<&[u64]> {
+        let (at, list) = self.links.get(&peer)?.losses.troubled.as_ref()?;
+        (now.since(*at) < LOSSY_WINDOW).then_some(list)
     }
 }
 
