@@ -221,6 +221,9 @@ pub struct Log {
     /// Identifies the backup from which it is being restored. Its clients wait meanwhile.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restoring: Option<u64>,
+    /// An operator has moved it, so balancing leaves its replicas alone. It is stored from [`Level::V5`] on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_pinned: bool,
 }
 
 /// A move that a Kafka client has asked for.

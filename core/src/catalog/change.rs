@@ -136,6 +136,9 @@ pub enum Change {
     /// Changes all of these settings of the cluster, or none. It needs feature level 5.
     #[doc(hidden)]
     Several(Vec<Change>),
+    /// Sends the running operation's copies to other nodes than these. It needs feature level 5.
+    #[doc(hidden)]
+    Retarget(Vec<NodeId>),
 }
 
 impl Change {
@@ -444,6 +447,10 @@ pub struct Plan {
     /// Why the change does only a part of what was asked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incomplete: Option<Refusal>,
+    /// The plan of each of several settings.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub parts: Vec<Plan>,
     /// The state of the cluster that the plan was made for.
     pub version: u64,
 }

@@ -29,6 +29,7 @@ impl Catalog {
             Edit::AlterLogs(changes) => return self.alter_logs(time, summary, changes),
             Edit::Move(moves) => return self.start(time, summary, moves),
             Edit::Reassign { moves, logs } => return self.reassign(time, summary, &moves, &logs),
+            Edit::Retarget(moves) => _ = self.retarget(&moves)?,
             Edit::Cancel { operation } => return self.cancel(time, operation),
             Edit::Register {
                 node,
@@ -165,12 +166,13 @@ impl Catalog {
         changes: Alterations,
     ) -> Result<Outcome, Refusal> {
         let outcome = match changes.moves {
-            Some(moves) => self.start(time, summary, moves)?,
+            Some(moves) => self.start(time, summary, *moves)?,
             None => Outcome::Done,
         };
         for (group, count) in changes.wanted {
             self.set_wanted_count(group, count);
             self.alter(group, |log| {
+                log.is_pinned = false;
                 (log.assigned, log.has_spare) = (Vec::new(), changes.has_spare)
             });
         }

@@ -164,6 +164,8 @@ pub enum Edit {
     /// Settings of the cluster. From level 5 on.
     Several(Vec<Edit>),
     Move(Moves),
+    /// New targets for logs of the running operation. From level 5 on.
+    Retarget(Moves),
     /// Starts reassignments, or joins those that are running. From level 3 on.
     Reassign {
         /// It has a target for each of the logs and their kept logs.
@@ -222,7 +224,7 @@ pub struct NewLogs {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alterations {
     pub retention: Vec<(Retention, Vec<GroupId>)>,
-    pub moves: Option<Moves>,
+    pub moves: Option<Box<Moves>>,
     /// The wanted numbers of replicas, from level 2 on.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub wanted: Vec<(GroupId, u8)>,
@@ -265,6 +267,12 @@ pub struct Moves {
     pub(super) leaving: Vec<NodeId>,
     /// If the cluster started it by itself: the nodes that were down then.
     pub(super) automatic: Option<Vec<NodeId>>,
+    /// The node that replaces the one that leaves. This and the next are from level 5 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) successor: Option<NodeId>,
+    /// The log that is pinned once it has moved.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) pins: Option<GroupId>,
 }
 
 /// The result of an accepted entry.

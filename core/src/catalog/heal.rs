@@ -5,13 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Catalog, Change, Duty, Health, Obstacle, OperationState};
+use super::{Catalog, Change, Duty, Health, OperationState};
 use crate::gossip::State;
 use crate::id::{Nanos, NodeId};
 
+/// If more than one node and more than one in this many are down, the cause is more likely the network,
+/// and copying their data would add to the trouble.
+const DOWN_SHARE_MAX: usize = 5;
 /// The least time between two looks at the placement, for each member. Each look asks them all.
 const LOOK_PAUSE_PER_NODE: Duration = Duration::from_millis(50);
-/// How long an automatic operation waits for a target, at most. A restart should not waste its copies.
+/// How long an operation waits for a target, at most. A restart should not waste its copies.
 const TARGET_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Since when each member has failed or worked. A new leader starts counting afresh.
@@ -19,7 +22,7 @@ const TARGET_WAIT_MAX: Duration = Duration::from_secs(30);
 pub struct Healer {
     dead_since: BTreeMap<NodeId, Nanos>,
     alive_since: BTreeMap<NodeId, Nanos>,
-    /// The targets of the running automatic operation that cannot take their copies.
+    /// The targets of the running operation that cannot take their copies.
     unfit_since: BTreeMap<NodeId, Nanos>,
     /// When it last saw an operation, or looked at the placement.
     idle_since: Option<Nanos>,
@@ -68,16 +71,20 @@ impl Healer {
         health: &Health,
         states: &BTreeMap<NodeId, State>,
     ) -> Vec<Change> {
-        if self.is_overruled(catalog) || catalog.rebuild_delay().is_none() {
+        if self.is_overruled(catalog) {
             *self = Self::default();
             self.on_changed(catalog);
             return Vec::new();
         }
         self.waits.clear();
-        let cancel = self.give_up_targets(now, catalog, health);
-        let rebuild = self.rebuild(now, catalog, health, states);
-        let heal = self.heal(now, catalog, health);
-        [cancel, rebuild, heal].into_iter().flatten().collect()
+        let mut changes = self.give_up_targets(now, catalog, health);
+        if catalog.rebuild_delay().is_some() {
+            changes.extend(self.rebuild(now, catalog, health, states));
+            changes.extend(self.heal(now, catalog, health));
+        } else {
+            (self.dead_since, self.alive_since, self.idle_since) = Default::default();
+        }
+        changes
     }
 
     /// Whether an operator has cancelled an operation since the last poll. All delays then start again.
@@ -91,26 +98,34 @@ impl Healer {
         self.cancelled = catalog.last_cancelled();
     }
 
-    /// Cancels an automatic operation whose target has stopped working, so that the next one chooses another.
-    fn give_up_targets(
-        &mut self,
-        now: Nanos,
-        catalog: &Catalog,
-        health: &Health,
-    ) -> Option<Change> {
-        let running = catalog.running.as_ref().filter(|it| it.automatic.is_some());
-        let is_unfit = |node: &NodeId| {
-            health.judge(*node, Duty::Hold).is_err()
-                || health.disks.get(node).is_some_and(|it| it.is_critical())
+    /// Replaces the targets that have stopped working. If that fails, an automatic operation is cancelled.
+    fn give_up_targets(&mut self, now: Nanos, catalog: &Catalog, health: &Health) -> Vec<Change> {
+        let mut targets = catalog.copies();
+        targets.retain(|it, _| health.is_bad_target(*it));
+        track(&mut self.unfit_since, now, targets.into_keys());
+        let Some(running) = &catalog.running else {
+            return Vec::new();
         };
-        let targets = running.iter().flat_map(|_| catalog.copies().into_keys());
-        track(&mut self.unfit_since, now, targets.filter(is_unfit));
-        let (node, since) = self.unfit_since.iter().min_by_key(|it| it.1)?;
-        let left = seconds_left(now, *since, catalog.rebuild_delay()?.min(TARGET_WAIT_MAX));
-        let obstacle = health.judge(*node, Duty::Hold).err();
-        let node = catalog.explain(*node, &obstacle.unwrap_or(Obstacle::DiskFull));
-        (self.waits).push(format!("healing waits {left} s for its target {node}"));
-        (left == 0).then_some(Change::Cancel(running?.id))
+        let limit = TARGET_WAIT_MAX.min(catalog.rebuild_delay().unwrap_or(Duration::MAX));
+        let (id, mut due) = (running.id, Vec::new());
+        for (&node, &since) in &self.unfit_since {
+            // A disk that is filling up has no obstacle yet, and gets no time.
+            let obstacle = health.judge(node, Duty::Hold).err();
+            let left = seconds_left(now, since, limit) * u64::from(obstacle.is_some());
+            due.extend((left == 0 && !running.names(node)).then_some(node));
+            let end = match left {
+                _ if running.names(node) => format!("repair it, or run 'ringwood op cancel {id}'"),
+                0 => "no other node has taken its place yet".into(),
+                _ => format!("it looks for another target in {left} s"),
+            };
+            let who = obstacle.map(|it| catalog.explain(node, &it));
+            (self.waits).extend(who.map(|it| format!("operation {id} waits for {it}; {end}")));
+        }
+        if due.is_empty() {
+            return Vec::new();
+        }
+        let cancel = running.automatic.as_ref().map(|_| Change::Cancel(id));
+        [Change::Retarget(due)].into_iter().chain(cancel).collect()
     }
 
     /// Drained nodes are expected back. So are those that shut down cleanly, unless the cluster heals itself.
@@ -124,6 +139,10 @@ impl Healer {
         let logs = catalog.topology.logs.values();
         let holders = BTreeSet::from_iter(logs.flat_map(|log| &log.holders).copied());
         let (known, mut due) = (std::mem::take(&mut self.dead_since), Vec::new());
+        let is_down =
+            |it: &&NodeId| health.down.contains(it) && states.get(it) != Some(&State::Alive);
+        let down_count = holders.iter().filter(is_down).count();
+        let count = catalog.members.values().filter(|it| !it.is_joining).count();
         for node in holders {
             let Err(obstacle) = health.judge(node, Duty::Vote) else {
                 continue;
@@ -137,6 +156,9 @@ impl Healer {
             self.dead_since.extend(delay.map(|_| (node, since)));
             let who = catalog.explain(node, &obstacle);
             match delay.map(|it| seconds_left(now, since, it)) {
+                Some(0) if down_count > (count / DOWN_SHARE_MAX).max(1) => self.waits.push(format!(
+                    "healing waits for {who}, because {down_count} of {count} nodes are down; 'ringwood member rebuild' does not wait"
+                )),
                 Some(0) => due.push(node),
                 Some(left) => self.waits.push(format!("healing waits {left} s for {who}")),
                 None => self.waits.push(format!(

@@ -74,26 +74,33 @@ impl Health {
         self.judge_among(node, duty, &|_| true)
     }
 
-    /// A link is broken if both ends say so. It counts against the end that has more such links to `peers`
-    /// that otherwise work, so those that pass all reach each other.
+    fn reports(&self, node: NodeId) -> &[Obstacle] {
+        self.obstacles.get(&node).map_or(&[], Vec::as_slice)
+    }
+
+    /// The peers to which a node's link is broken, according to both ends.
+    pub(super) fn unlinked(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
+        let says = move |node, peer| self.reports(node).contains(&Obstacle::BrokenLink(peer));
+        let silent = self.reports(node).iter().filter_map(Obstacle::peer);
+        silent.filter(move |it| says(node, *it) && says(*it, node))
+    }
+
+    /// Whether a copy to this node cannot go on, or would use up its disk.
+    pub(super) fn is_bad_target(&self, node: NodeId) -> bool {
+        self.judge(node, Duty::Hold).is_err()
+            || self.disks.get(&node).is_some_and(|it| it.is_critical())
+    }
+
+    /// A broken link counts against the end that has more such links to `peers` that otherwise work, so
+    /// those that pass all reach each other.
     fn judge_among(&self, node: NodeId, duty: Duty, peers: Filter<'_>) -> Result<(), Obstacle> {
-        let reports = |node: NodeId| self.obstacles.get(&node).map_or(&[][..], Vec::as_slice);
         let own = |node| {
             let down = self.down.contains(&node).then_some(Obstacle::Down);
-            (reports(node)
-                .iter()
-                .filter(|it| it.peer().is_none())
-                .cloned())
-            .chain(down)
+            let local = self.reports(node).iter().filter(|it| it.peer().is_none());
+            local.cloned().chain(down)
         };
-        let says = |node, peer| reports(node).contains(&Obstacle::BrokenLink(peer));
         let works = |peer| peers(peer) && fitness::judge(duty, own(peer)).is_ok();
-        let lost = |node| {
-            let silent = reports(node).iter().filter_map(Obstacle::peer);
-            BTreeSet::from_iter(
-                silent.filter(|it| says(node, *it) && says(*it, node) && works(*it)),
-            )
-        };
+        let lost = |node| BTreeSet::from_iter(self.unlinked(node).filter(|it| works(*it)));
         let links = lost(node);
         let blamed = (links.iter()).find(|it| (lost(**it).len(), **it) < (links.len(), node));
         fitness::judge(

@@ -33,7 +33,7 @@ pub(super) struct Move {
 pub(super) type Target = (GroupId, Vec<NodeId>, u64);
 
 /// The operation in progress.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Running {
     pub(super) id: u64,
     pub(super) adding: Vec<NodeId>,
@@ -45,6 +45,17 @@ pub(super) struct Running {
     /// Further reassignments may join it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) is_reassignment: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) successor: Option<NodeId>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) pins: Vec<GroupId>,
+}
+
+impl Running {
+    /// Whether the operator has chosen this target, so that no other may take its place.
+    pub(super) fn names(&self, node: NodeId) -> bool {
+        self.is_reassignment || self.adding.contains(&node) || self.successor == Some(node)
+    }
 }
 
 impl Catalog {
@@ -123,19 +134,9 @@ impl Catalog {
         let pending = (self.resolve_targets(&moves))
             .filter(|_| self.running.is_none())
             .ok_or_else(Refusal::outdated)?;
-        let Moves {
-            adding,
-            leaving,
-            automatic,
-            ..
-        } = moves;
         self.store_wanted_counts();
-        for (_, member) in self
-            .members
-            .iter_mut()
-            .filter(|(id, _)| adding.contains(id))
-        {
-            member.is_joining = false;
+        for (id, member) in &mut self.members {
+            member.is_joining &= !moves.adding.contains(id);
         }
         let operation = self.record(time, summary);
         (operation.state, operation.ended_at) = (OperationState::Running, None);
@@ -144,12 +145,12 @@ impl Catalog {
         let id = operation.id;
         self.running = Some(Running {
             id,
-            adding,
-            leaving,
-            automatic,
+            adding: moves.adding,
+            leaving: moves.leaving,
+            automatic: moves.automatic,
+            successor: moves.successor,
             pending,
-            active: BTreeMap::new(),
-            is_reassignment: false,
+            ..Running::default()
         });
         Ok(Outcome::Operation(id))
     }

@@ -8,7 +8,7 @@ use super::entry::Moves;
 use super::moves::{Running, total};
 use super::{Catalog, Outcome, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
-use crate::topology::Reassignment;
+use crate::topology::{CATALOG, Reassignment};
 
 impl Catalog {
     pub(super) fn reassign(
@@ -32,16 +32,23 @@ impl Catalog {
             ))
         };
         let logs: Option<Vec<_>> = logs.iter().map(resolve).collect();
-        let (logs, targets) =
-            (logs.zip(self.resolve_targets(moves))).ok_or_else(Refusal::outdated)?;
+        let (logs, _) = (logs.zip(self.resolve_targets(moves))).ok_or_else(Refusal::outdated)?;
         if !self.running.as_ref().is_some_and(|it| it.is_reassignment) {
             self.start(time, summary, Moves::default())?;
         }
-        let mut running = self.running.take().expect("it has started");
+        let running = self.running.as_mut().expect("it has started");
+        running.pins.extend(moves.pins);
         running.is_reassignment = true;
         for (group, reassignment) in logs {
             self.alter(group, |log| log.reassignment = reassignment);
         }
+        self.retarget(moves)
+    }
+
+    /// Adds logs to the running operation, or changes their targets.
+    pub(super) fn retarget(&mut self, moves: &Moves) -> Result<Outcome, Refusal> {
+        let targets = self.resolve_targets(moves).ok_or_else(Refusal::outdated)?;
+        let mut running = self.running.take().ok_or_else(Refusal::outdated)?;
         let mut targets: BTreeMap<_, _> = targets.into_iter().map(|it| (it.0, it)).collect();
         running.pending.retain(|it| !targets.contains_key(&it.0));
         targets.retain(|group, _| self.topology.logs.contains_key(group));
@@ -55,6 +62,7 @@ impl Catalog {
                 running.pending.push_back((group, to, size));
             }
         }
+        (running.pending.make_contiguous()).sort_by_key(|it| it.0 == CATALOG);
         let left = running.pending.iter().map(|it| &it.2);
         let (left, id) = (left.chain(running.active.values()), running.id);
         let operation = self.history.iter_mut().rfind(|it| it.id == id);
@@ -72,6 +80,10 @@ impl Catalog {
         for (group, log) in &mut self.topology.logs {
             let has_moved =
                 !moving.contains(group) && log.kept.is_none_or(|it| !moving.contains(&it));
+            if has_moved && !log.is_pinned && running.pins.contains(group) {
+                Arc::make_mut(log).is_pinned = true;
+                self.topology.revision += 1;
+            }
             if log.reassignment.is_some() && has_moved {
                 let log = Arc::make_mut(log);
                 log.assigned = log.reassignment.take().expect("it is set").to;

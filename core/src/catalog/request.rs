@@ -228,6 +228,7 @@ fn change_subjects(change: &Change) -> Vec<Subject> {
         | Change::Upgrade
         | Change::HealAfter(_)
         | Change::Heal(_)
+        | Change::Retarget(_)
         | Change::ReplaceDead(_) => Vec::new(),
     };
     subjects.push(subject(&["cluster"]));

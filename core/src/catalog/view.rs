@@ -307,7 +307,7 @@ impl Catalog {
             retention: log.retention,
             wanted_replicas: Some(wanted),
             has_spare: log.has_spare,
-            is_assigned: !log.assigned.is_empty(),
+            is_assigned: log.is_pinned || !log.assigned.is_empty(),
             size: None,
             max_record_size: log.record_size_max,
             compaction: log.compaction,

@@ -141,7 +141,7 @@ impl Control {
     }
 
     async fn heal(&self) {
-        let (mut healer, mut next_rebuild) = (Healer::default(), Instant::now());
+        let (mut healer, mut next_attempt) = (Healer::default(), Instant::now());
         let (mut health, mut next_survey, mut refusal) = (Health::default(), Instant::now(), None);
         loop {
             sleep(DEAD_NODE_INTERVAL).await;
@@ -149,9 +149,7 @@ impl Control {
             let is_calm = lock(&self.shared.healing).is_empty()
                 && self.catalog().is_settled()
                 && (self.all_nodes().iter()).all(|it| states.get(it) == Some(&MemberState::Alive));
-            if self.catalog().rebuild_delay().is_some()
-                && (!is_calm || Instant::now() >= next_survey)
-            {
+            if self.is_healing() && (!is_calm || Instant::now() >= next_survey) {
                 health = self.recent_health().await;
                 health.down = std::mem::take(&mut health.suspect);
                 // Gossip does not know a node that died before the others started.
@@ -163,31 +161,35 @@ impl Control {
             let is_rebuild = |it: &Change| matches!(it, Change::ReplaceDead(_));
             refusal = refusal.filter(|_| changes.iter().any(is_rebuild));
             *lock(&self.shared.healing) = healer.waits.iter().chain(&refusal).cloned().collect();
-            for change in changes {
-                if is_rebuild(&change) && Instant::now() < next_rebuild {
-                    continue;
-                }
+            let is_timed = |it: &Change| matches!(it, Change::Heal(_));
+            let is_paused = Instant::now() < next_attempt;
+            for change in changes.into_iter().filter(|it| !is_paused || is_timed(it)) {
                 let Err(error) = Box::pin(self.start_by_itself(&healer, &change)).await else {
                     healer.on_changed(&self.catalog());
                     refusal = None;
                     break;
                 };
-                if is_rebuild(&change) {
+                if !is_timed(&change) {
                     // Each attempt asks all nodes, and a log without a quorum stays on its dead node.
-                    next_rebuild = Instant::now() + 2 * TIMEOUT;
-                    if let CallError::Refused(it) = error {
-                        refusal =
-                            (it.check != Check::NotFound).then(|| format!("healing waits: {it}"));
-                    }
+                    next_attempt = Instant::now() + 2 * TIMEOUT;
+                }
+                if let (true, CallError::Refused(it)) = (is_rebuild(&change), error) {
+                    // The running operation shows its own waits.
+                    let is_news = !matches!(it.check, Check::NotFound | Check::Conflict);
+                    refusal = is_news.then(|| format!("healing waits: {it}"));
                 }
             }
         }
     }
 
+    fn is_healing(&self) -> bool {
+        self.catalog().rebuild_delay().is_some() || self.catalog().running().is_some()
+    }
+
     /// What healing waits for. Only the catalog's leader knows, so this asks the voters.
     pub(super) async fn healing(&self) -> Vec<String> {
         let (topology, mut waits) = (self.published(), Vec::new());
-        if topology.level >= Level::V5 && self.catalog().rebuild_delay().is_some() {
+        if topology.level >= Level::V5 && self.is_healing() {
             let voters = topology.logs[&CATALOG].voters.clone();
             let asking = self.ask_each::<Vec<String>, _>(voters, Local::Healing, |_, answer| {
                 waits.extend(answer.into_iter().flat_map(|it| it.1));

@@ -372,7 +372,10 @@ impl Control {
         let dates = log.and_then(|it| self.shared.clocks.dates(&it.voters));
         overview.time = dates.map(|it| it.latest / 1000);
         overview.earliest_time = dates.map(|it| it.earliest / 1000);
-        let health = self.known_health();
+        let mut health = self.known_health();
+        // Only a node in the majority can tell that the fault is the other's.
+        let is_down = |it: &_| overview.problem.is_none() && !vitals.contains_key(it);
+        health.down = health.suspect.iter().copied().filter(is_down).collect();
         for member in &mut overview.members {
             member.unfit = catalog.unfitness(member.id, &health);
             (member.disk, member.certificates) =

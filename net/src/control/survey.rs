@@ -212,6 +212,7 @@ impl Control {
                 | Change::ReplaceDead(_)
                 | Change::RebuildMembers(_)
                 | Change::Heal(_)
+                | Change::Retarget(_)
                 | Change::BalanceReplicas
                 | Change::SetShards(_),
             ) => successes::<Option<Disk>>(self.ask_all(self.all_nodes(), Local::Disk).await)
@@ -270,7 +271,12 @@ impl Control {
             Some(Change::DeleteLogs(names)) if names.iter().any(|it| it == KAFKA_GROUPS_LOG) => {}
             // These cannot break a quorum, and programs make them often.
             Some(Change::CreateLogs(..) | Change::CreateTopic(..) | Change::CreateAssigned(..)) => {
-                return self.recent_health().await;
+                let mut health = self.recent_health().await;
+                // A node can gossip and yet refuse calls, as with an expired certificate.
+                if health.disks.len() + health.suspect.len() < nodes.len() {
+                    self.probe(&mut health).await;
+                }
+                return health;
             }
             Some(Change::DeleteLogs(names)) => return self.terms(names, suspect).await,
             Some(change) if change.is_about_access() => nodes.clear(),

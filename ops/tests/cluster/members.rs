@@ -211,6 +211,11 @@ fn a_stuck_operation_blocks_others_survives_restarts_and_can_be_cancelled() {
     eventually("the reason is given", || {
         wait(&fleet, "op watch --timeout 1s")["cause"] == "not_applying"
     });
+    eventually("status gives it too", || {
+        fleet.json("status")["warnings"]
+            .to_string()
+            .contains("waits for n4")
+    });
     assert_eq!(fleet.members("catalog"), [true, true, true, false]);
     fleet.signal("n4", Signal::STOP);
     assert_eq!(

@@ -187,7 +187,7 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         | Change::SetPassword { .. }
         | Change::Access(_)
         | Change::DeleteUser(_) => vec![Need::Admin],
-        Change::ReplaceDead(_) | Change::Heal(_) => vec![Need::Node],
+        Change::ReplaceDead(_) | Change::Heal(_) | Change::Retarget(_) => vec![Need::Node],
     }
 }
 

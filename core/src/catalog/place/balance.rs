@@ -84,6 +84,7 @@ impl<'p, 'a> Search<'p, 'a> {
             voters.len() > 1
                 && (voters.iter()).all(|it| placer.health.is_live(*group, nodes[*it].id))
                 && placer.catalog.topology.logs[group].assigned.is_empty()
+                && !placer.catalog.topology.logs[group].is_pinned
                 && placer.can_move(*group)
         };
         let mut movable = Vec::from_iter((0..logs.len()).filter(is_movable));

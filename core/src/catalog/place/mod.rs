@@ -340,7 +340,13 @@ impl<'a> Placer<'a> {
     ) -> Option<usize> {
         self.focus_on(self.logs[at].topic);
         let want = self.logs[at].want(others, count);
-        let best = self.nodes.best(want);
+        // The copy comes from the leader.
+        let leader = self.health.leaders.get(&want.log.group);
+        let unlinked = Vec::from_iter(leader.iter().flat_map(|it| self.health.unlinked(**it)));
+        let skipped = &self.nodes.find(&unlinked)[..];
+        let linked = self.nodes.best(Want { skipped, ..want });
+        let best = linked.filter(|it| self.nodes.can_take(*it, want.log));
+        let best = best.or_else(|| self.nodes.best(want));
         let preferred = self.nodes.find(preferred.as_slice()).pop();
         let Some(preferred) = preferred.filter(|it| !others.contains(it)) else {
             return best;

@@ -10,6 +10,7 @@ use crate::topology::CATALOG;
 
 /// The position of the nodes without a rack. They share none.
 const NO_RACK: usize = 0;
+/// Also for a node that cannot use the archive.
 const DRAINED: u8 = 1;
 const SUSPECT: u8 = 2;
 
@@ -171,7 +172,9 @@ impl Nodes {
                 is_down: obstacle.is_some(),
                 penalty: match health.is_doubtful(id) {
                     true => SUSPECT,
-                    false => DRAINED * u8::from(member.is_drained),
+                    false => {
+                        DRAINED * u8::from(member.is_drained || catalog.topology.is_cut_off(id))
+                    }
                 },
                 rack: *racks.entry(&member.rack).or_insert(rack_count),
                 disk,

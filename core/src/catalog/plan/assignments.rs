@@ -1,14 +1,17 @@
-//! Plans for logs whose nodes a Kafka client or an operator chooses.
+//! Plans that give single logs their nodes, also while an operation runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Planner;
 use crate::catalog::change::listed;
+use crate::catalog::entry::Moves;
 use crate::catalog::place::Placer;
 use crate::catalog::{Check, Edit, Refusal};
 use crate::id::{GroupId, NodeId};
 use crate::limits::VOTER_COUNT_MAX;
 use crate::topology::Level;
+
+type Logs = BTreeSet<GroupId>;
 
 fn invalid(reason: String) -> Refusal {
     let fix = format!("name 1 to {VOTER_COUNT_MAX} different members for each partition");
@@ -87,7 +90,8 @@ impl Planner<'_> {
             logs.push((group, roster.positions(nodes)));
         }
         self.plan.summary = format!("reassign {}", listed(assignments.keys()));
-        self.join_reassignments(&placer, groups, logs)
+        let moves = self.join_reassignments(&placer, groups)?;
+        Ok(Edit::Reassign { moves, logs })
     }
 
     pub(super) fn move_replica(
@@ -97,6 +101,7 @@ impl Planner<'_> {
         to: NodeId,
     ) -> Result<Edit, Refusal> {
         let (catalog, groups) = (self.catalog, self.find_logs(&[name.to_owned()])?);
+        catalog.require_level(Level::V5, "pinned logs")?;
         let group = *groups.first().expect("it was found");
         let mut placer = Placer::new(catalog, self.health, &[], &[]);
         let (log, voters) = (&catalog.topology.logs[&group], placer.voters(group));
@@ -116,31 +121,64 @@ impl Planner<'_> {
         }
         let [from, to] = [from, to].map(|it| catalog.topology.name_of(it));
         self.plan.summary = format!("move the replica of {name} from {from} to {to}");
-        self.join_reassignments(&placer, groups, logs)
+        let mut moves = self.join_reassignments(&placer, groups)?;
+        moves.pins = Some(group);
+        Ok(Edit::Reassign { moves, logs })
     }
 
-    /// Moves the `affected` logs as drafted. `logs` are their new assignments.
-    fn join_reassignments(
-        &mut self,
-        placer: &Placer<'_>,
-        mut affected: BTreeSet<GroupId>,
-        logs: Vec<(GroupId, Vec<u16>)>,
-    ) -> Result<Edit, Refusal> {
-        let (catalog, roster) = (self.catalog, self.roster());
-        if !(catalog.running.as_ref()).is_some_and(|it| it.is_reassignment) {
+    fn join_reassignments(&mut self, placer: &Placer<'_>, logs: Logs) -> Result<Moves, Refusal> {
+        if !(self.catalog.running.as_ref()).is_some_and(|it| it.is_reassignment) {
             self.require_idle()?;
         }
+        self.amend(placer, logs)
+    }
+
+    /// Replaces those of the targets that have stopped working, where another node has room.
+    pub(super) fn retarget(&mut self, nodes: &[NodeId]) -> Result<Edit, Refusal> {
+        let (catalog, health) = (self.catalog, self.health);
+        catalog.require_level(Level::V5, "new targets")?;
+        let running = catalog.running.as_ref().ok_or_else(Refusal::outdated)?;
+        let mut bad = nodes.to_vec();
+        bad.retain(|it| health.is_bad_target(*it) && !running.names(*it));
+        let mut placer = Placer::new(catalog, health, &[], &[]).with_reserve();
+        let mut moved = Logs::new();
+        for (&group, log) in catalog.topology.logs.iter().filter(|it| !it.1.is_kept()) {
+            let (old, parts) = (placer.voters(group), [group, log.kept.unwrap_or(group)]);
+            let has_all =
+                |node: &NodeId| parts.iter().all(|it| catalog.origin_of(*it).contains(node));
+            let mut new = old.clone();
+            new.retain(|it| !bad.contains(it) || has_all(it));
+            if new != old && placer.can_move(group) {
+                placer.set(group, &new);
+                new = placer.resized_within_room(group, old.len(), None);
+                let helps = new.len() == old.len() && new != old;
+                placer.set(group, if helps { &new } else { &old });
+                moved.extend(helps.then_some(group));
+            }
+        }
+        let (id, names) = (running.id, catalog.names(&bad));
+        if moved.is_empty() {
+            let reason = format!("no node can take the place of {names}");
+            return Err(Refusal::new(Check::TooFewNodes, reason, "repair it"));
+        }
+        self.plan.summary = format!("give operation {id} another target than {names}");
+        self.amend(&placer, moved).map(Edit::Retarget)
+    }
+
+    /// Moves the `affected` logs as drafted, whatever the running operation has planned for them.
+    fn amend(&mut self, placer: &Placer<'_>, mut affected: Logs) -> Result<Moves, Refusal> {
+        let (catalog, roster) = (self.catalog, self.roster());
         let kept = |it: &GroupId| catalog.topology.logs[it].kept;
         affected.extend(Vec::from_iter(affected.iter().filter_map(kept)));
         let mut targets = placer.targets();
         targets.retain(|group, _| affected.contains(group));
         let mut moves = self.moves(placer, targets.clone(), Vec::new(), Vec::new())?;
-        // The others have their voters now, but an earlier reassignment may be about to move them.
+        // The others have their voters now, but the operation may be about to move them.
         for (group, ..) in &moves.targets {
             targets.remove(group);
         }
         let others = targets.iter();
         (moves.targets).extend(others.map(|(group, to)| (*group, roster.positions(to), 0)));
-        Ok(Edit::Reassign { moves, logs })
+        Ok(moves)
     }
 }

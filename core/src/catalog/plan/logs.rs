@@ -61,9 +61,8 @@ impl Planner<'_> {
             let assigned = assignments.map_or(&[][..], |all| &all[at]);
             let (shard, voters) = placer.create(name, assigned, count);
             if self.health.tolerance(group, &voters).is_none() {
-                let down = self.catalog.names(&self.health.down);
-                let reason =
-                    format!("log {name} would have no live majority, because {down} is down");
+                let unfit = self.unfit(voters.iter()).join(", and ");
+                let reason = format!("log {name} would have no live majority, because of {unfit}");
                 return Err(Refusal::new(
                     Check::NoMajority,
                     reason,
@@ -367,9 +366,10 @@ impl Planner<'_> {
             wanted.extend(self.storable(count).map(|count| (group, count)));
         }
         self.plan.summary = format!("give {} {}", listed(names), counted(count, "replica"));
+        let moves = self.moves(&placer, placer.targets(), Vec::new(), Vec::new())?;
         Ok(Edit::AlterLogs(Alterations {
             retention,
-            moves: Some(self.moves(&placer, placer.targets(), Vec::new(), Vec::new())?),
+            moves: Some(moves.into()),
             wanted,
             has_spare: self.has_spare(options),
             granularity,

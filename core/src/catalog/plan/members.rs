@@ -6,10 +6,11 @@ use super::Planner;
 use crate::catalog::change::check_name;
 use crate::catalog::count::odd_floor;
 use crate::catalog::place::Placer;
-use crate::catalog::{Check, Edit, NODE_COUNT_MAX, Refusal};
+use crate::catalog::{Check, Duty, Edit, NODE_COUNT_MAX, Refusal};
+use crate::fitness::may_lead;
 use crate::id::{GroupId, NodeId};
 use crate::limits::{ADDRESS_SIZE_MAX, NAME_SIZE_MAX};
-use crate::topology::CATALOG;
+use crate::topology::{CATALOG, Level};
 
 impl Planner<'_> {
     /// A name or address may be taken over from a member that is down, in order to replace it. The name
@@ -207,7 +208,8 @@ impl Planner<'_> {
         let mut targets = placer.targets();
         lost.iter().for_each(|group| drop(targets.remove(group)));
         let names = self.catalog.names(&leaving);
-        let moves = self.moves(&placer, targets, adding, leaving)?;
+        let mut moves = self.moves(&placer, targets, adding, leaving)?;
+        moves.successor = successor.filter(|_| self.catalog.topology.level >= Level::V5);
         if lost.is_empty() {
             self.step(format!("remove {names} from the cluster"));
         } else if moves.targets.is_empty() {
@@ -275,12 +277,7 @@ impl Planner<'_> {
         let can_lead = |group: GroupId, other: &NodeId| {
             *other != node
                 && self.health.is_live(group, *other)
-                && self
-                    .catalog
-                    .topology
-                    .nodes
-                    .get(other)
-                    .is_some_and(|it| !it.avoids_leading)
+                && may_lead(&self.catalog.topology, *other)
         };
         let mut stuck = self.catalog.logs_on(&[node]);
         stuck.retain(|group| {
@@ -343,7 +340,10 @@ impl Planner<'_> {
                 fix,
             ));
         }
-        Ok(())
+        self.health.judge(node, Duty::Vote).map_err(|it| {
+            let reason = format!("cannot use {}", self.catalog.explain(node, &it));
+            Refusal::new(Check::Unreachable, reason, "repair it first")
+        })
     }
 
     pub(super) fn find_all(&self, names: &[String]) -> Result<Vec<NodeId>, Refusal> {

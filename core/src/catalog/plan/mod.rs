@@ -13,8 +13,8 @@ use super::disk::{SPARE_SIZE, shown};
 use super::entry::{Moves, Roster};
 use super::place::Placer;
 use super::{
-    Action, Catalog, Change, Check, Duty, Edit, Health, Plan, Racks, Refusal, SettingChanges,
-    Tolerance,
+    Action, Catalog, Change, Check, Duty, Edit, Health, Obstacle, Plan, Racks, Refusal,
+    SettingChanges, Tolerance,
 };
 use crate::id::{GroupId, NodeId};
 use crate::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SHARD_COUNT_MAX};
@@ -82,6 +82,7 @@ impl Catalog {
             Change::ReplaceMember { old, new } => planner.replace(old, new),
             Change::ReplaceDead(nodes) => planner.replace_dead(nodes),
             Change::RebuildMembers(names) => planner.rebuild_members(names),
+            Change::Retarget(nodes) => planner.retarget(nodes),
             Change::Heal(unsteady) => planner.heal(unsteady),
             Change::HealAfter(delay) => planner.set_heal_delay(*delay),
             Change::BalanceReplicas => planner.balance(),
@@ -435,8 +436,12 @@ impl Planner<'_> {
     fn set_several(&mut self, changes: &[Change]) -> Result<Edit, Refusal> {
         self.catalog.require_level(Level::V5, "combined settings")?;
         let (mut draft, mut edits, mut summaries) = (self.catalog.clone(), Vec::new(), Vec::new());
-        let is_delay =
-            |it: &Change| matches!(it, Change::HealAfter(_) | Change::ReplaceDeadAfter(_));
+        // The plans of both delays describe the result of both.
+        if let Some(Change::HealAfter(delay)) =
+            changes.iter().find(|it| matches!(it, Change::HealAfter(_)))
+        {
+            draft.heal_after_ms = delay_millis(*delay)?;
+        }
         for change in changes {
             let (plan, action) = draft.plan(change, self.health)?;
             match action {
@@ -448,14 +453,12 @@ impl Planner<'_> {
                     return Err(Refusal::new(Check::Invalid, reason, "send it by itself"));
                 }
             }
-            summaries.push(plan.summary);
-            self.plan.warnings.extend(plan.warnings);
-            if !is_delay(change) {
-                self.plan.steps.extend(plan.steps);
+            summaries.push(plan.summary.clone());
+            self.plan.warnings.extend_from_slice(&plan.warnings);
+            if !self.plan.steps.ends_with(&plan.steps) {
+                self.plan.steps.extend_from_slice(&plan.steps);
             }
-        }
-        if changes.iter().any(is_delay) {
-            self.describe_delays(draft.replace_dead_after_ms, draft.heal_after_ms);
+            self.plan.parts.push(plan);
         }
         self.plan.summary = summaries.join("; ");
         Ok(Edit::Several(edits))
@@ -569,6 +572,11 @@ impl Planner<'_> {
                 format!("{names} is down, or runs an older release"),
                 "run the new release on every node first",
             ));
+        }
+        let hangs = |it: &&NodeId| self.health.judge(**it, Duty::Vote) == Err(Obstacle::DiskHung);
+        if let Some(node) = self.unfit(topology.nodes.keys().filter(hangs)).pop() {
+            let reason = format!("cannot upgrade {node}");
+            return Err(Refusal::new(Check::Unreachable, reason, "repair it first"));
         }
         self.step("mark every data directory as format 7");
         if !topology.has_catalog() {

@@ -54,6 +54,13 @@ impl Planner<'_> {
             self.step("also add missing replicas, repair racks, and relieve nearly full disks");
         } else if dead.is_none() {
             self.step("never move a replica automatically");
+            let running = self
+                .catalog
+                .running
+                .iter()
+                .filter(|it| it.automatic.is_some());
+            let warning = |id| format!("operation {id} goes on, until 'ringwood op cancel'");
+            self.plan.warnings.extend(running.map(|it| warning(it.id)));
         }
     }
 
@@ -132,7 +139,10 @@ impl Planner<'_> {
             let origin = self.catalog.origin_of(*it).iter();
             origin.filter(|it| dead.contains(it)).count()
         };
-        let is_lost = |it: &GroupId| 2 * dead_count(it) >= self.catalog.origin_of(*it).len();
+        let is_lost = |it: &GroupId| {
+            let origin = self.catalog.origin_of(*it);
+            2 * dead_count(it) >= origin.len() && self.health.tolerance(*it, origin).is_none()
+        };
         let is_stuck = self.catalog.copies().keys().any(|it| dead.contains(it))
             || running.active.keys().any(is_lost);
         match &running.automatic {
@@ -192,7 +202,7 @@ impl Planner<'_> {
         Refusal::new(
             Check::NoMajority,
             format!("there is no live majority for {logs}; down: {down}"),
-            "start the failed nodes; if they are lost for good, use 'ringwood log delete', or see 'ringwood recover --help'",
+            "start or reconnect those nodes, which may still serve clients; if they are lost for good, use 'ringwood log delete', or see 'ringwood recover --help'",
         )
     }
 }

@@ -189,7 +189,8 @@ fn moving_a_replica_changes_nothing_else() {
     cluster.settle();
     assert_eq!(["a", "b"].map(|it| cluster.listed(it)), [[1, 4], [4, 1]]);
     let (a, b) = (cluster.named("a"), cluster.named("b"));
-    assert!(a.assigned.is_empty() && !a.has_spare && b.has_spare);
+    assert!(a.is_pinned && a.assigned.is_empty() && !a.has_spare && b.has_spare);
     assert_eq!([a.wanted, b.wanted], [Some(2), Some(3)]);
     assert_eq!(cluster.holders(a.kept.unwrap().0), [1, 4]);
+    assert_eq!(cluster.finish(Change::BalanceReplicas).logs_moved, 0);
 }

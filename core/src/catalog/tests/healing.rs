@@ -54,7 +54,9 @@ fn each_node_has_its_own_delay_which_a_cancellation_restarts() {
     it.is_slow = true;
     assert_eq!([it.pass(4, &[1]), it.pass(4, &[1, 5])].concat(), [""; 0]);
     assert!(it.healer.waits[0].starts_with("healing waits 3 s for n1, "));
-    assert_eq!(it.pass(3, &[1, 5]), [REBUILD]);
+    assert_eq!(it.pass(3, &[1, 5]), [""; 0]);
+    assert!(it.healer.waits[0].contains("2 of 5 nodes are down"));
+    assert_eq!(it.pass(1, &[1]), [REBUILD]);
     let id = it.cluster.state().running().unwrap().id;
     let plan = it.cluster.change(Change::Cancel(id)).unwrap();
     assert!(plan.warnings[0].contains("pause for 10s"));
@@ -62,26 +64,110 @@ fn each_node_has_its_own_delay_which_a_cancellation_restarts() {
     assert_eq!(it.pass(1, &[1]), [REBUILD]);
 }
 
-#[test]
-fn a_rebuild_leaves_a_target_that_stops_working() {
-    use Obstacle::{CertificateExpired, DiskFull, DiskHung, Down};
-    for obstacles in [
-        vec![Down],
-        vec![DiskHung],
-        vec![DiskFull],
-        vec![CertificateExpired],
-        vec![],
-    ] {
-        let mut it = Watched::new(Cluster::new(5, 1));
-        it.is_slow = true;
-        assert_eq!(it.pass(11, &[1]), [REBUILD]);
-        assert_eq!(it.cluster.holders(1), [1, 2, 3, 4]);
-        (it.cluster).set_free(4, if obstacles.is_empty() { 400 } else { 9_000 });
-        it.cluster.health.obstacles = [(NodeId(4), obstacles)].into();
-        assert_eq!(it.pass(12, &[1]).len(), 2, "a cancellation and a rebuild");
-        it.cluster.settle();
-        assert_eq!(it.cluster.holders(1), [2, 3, 5]);
+/// The faults of n4. With the first four it is as good as dead.
+const FAULTS: [&str; 7] = ["dead", "cut off", "link", "hung", "full", "expired", "low"];
+
+fn break_n4(cluster: &mut Cluster, fault: &str) {
+    let link = |id| Obstacle::BrokenLink(NodeId(id));
+    cluster.set_free(4, if fault == "low" { 400 } else { 9_000 });
+    let own = match fault {
+        "dead" => vec![Obstacle::Down],
+        "cut off" => [1, 2, 3, 5, 6].map(link).into(),
+        "link" => vec![link(2)],
+        "hung" => vec![Obstacle::DiskHung],
+        "full" => vec![Obstacle::DiskFull],
+        "expired" => vec![Obstacle::CertificateExpired],
+        _ => Vec::new(),
+    };
+    let peers = own.iter().filter_map(Obstacle::peer);
+    cluster.health.obstacles = peers.map(|it| (it, vec![link(4)])).collect();
+    cluster.health.obstacles.insert(NodeId(4), own);
+    cluster
+        .health
+        .suspect
+        .extend((fault == "silent").then_some(NodeId(4)));
+    if fault == "drained" {
+        cluster.finish(Change::Drain("n4".into()));
     }
+}
+
+#[test]
+fn commands_copy_nothing_to_a_half_broken_node_unless_they_name_it() {
+    let n = |id| names("n", [id]);
+    let moved = |to| Change::MoveReplica("log0".into(), NodeId(1), NodeId(to));
+    // For each fault: `-` gives n4 no log, `+` gives it one, `w` warns that it waits, and `r` is refused.
+    let faults = || FAULTS.into_iter().chain(["silent", "drained"]);
+    for (expected, change) in [
+        ("---------", Change::AddMembers(n(6))),
+        ("---------", Change::RemoveMembers(n(1))),
+        ("---------", Change::RemoveMembers(n(4))),
+        ("---------", replace(4, 6)),
+        ("rrrrwr+++", replace(1, 4)),
+        ("----rrrrr", Change::RebuildMembers(n(4))),
+        ("---------", Change::Drain("n1".into())),
+        ("---------", Change::BalanceReplicas),
+        ("---------", moved(5)),
+        ("wwwwww+++", moved(4)),
+        ("---------", Change::CreateLogs(n(0), replicas(3))),
+        (
+            "---------",
+            Change::AlterLogs(names("log", [0]), replicas(4)),
+        ),
+    ] {
+        let cells = faults().map(|fault| {
+            let mut cluster = Cluster::new(5, 1);
+            cluster.change(register(6, 6, 6, "")).unwrap();
+            if matches!(change, Change::RebuildMembers(_)) {
+                cluster.finish(moved(4));
+            }
+            break_n4(&mut cluster, fault);
+            let plan = cluster.change(change.clone());
+            cluster.settle();
+            match plan.map(|it| it.warnings.concat().contains("wait for n4")) {
+                Err(_) => 'r',
+                Ok(true) => 'w',
+                _ if cluster.state().logs_on(&[NodeId(4)]).pop() > Some(CATALOG) => '+',
+                _ => '-',
+            }
+        });
+        assert_eq!(String::from_iter(cells), expected, "{change:?}");
+    }
+}
+
+#[test]
+fn a_target_that_stops_working_is_replaced_unless_the_operator_named_it() {
+    for fault in FAULTS {
+        for (change, target) in [
+            (Change::ReplaceDead(vec![NodeId(1)]), 5),
+            (Change::RemoveMembers(names("n", [1])), 5),
+            (replace(1, 4), 4),
+            (Change::MoveReplica("log0".into(), NodeId(1), NodeId(4)), 4),
+        ] {
+            let mut it = Watched::new(Cluster::new(5, 1));
+            it.cluster.finish(Change::HealAfter(None));
+            (it.is_slow, it.cluster.health.down) = (true, [NodeId(1)].into());
+            it.cluster.change(change).unwrap();
+            assert_eq!(it.cluster.holders(1), [1, 2, 3, 4]);
+            break_n4(&mut it.cluster, fault);
+            assert_eq!(it.pass(30, &[1]).is_empty(), fault != "low" || target == 4);
+            assert!(fault == "low" || it.healer.waits[0].contains("waits for n4, "));
+            it.pass(1, &[1]);
+            it.cluster.settle();
+            assert_eq!(it.cluster.holders(1), [2, 3, target], "{fault}");
+        }
+    }
+}
+
+#[test]
+fn a_broken_link_neither_carries_a_copy_nor_restarts_a_rebuild() {
+    let mut it = Watched::new(Cluster::new(6, 0));
+    let create = Change::CreateLogs(names("log", [0]), replicas(3));
+    it.cluster
+        .finish(create.with_assignment(vec![[4, 1, 3].map(NodeId).into()]));
+    (it.is_slow, it.cluster.health.leaders) = (true, [(GroupId(1), NodeId(4))].into());
+    break_n4(&mut it.cluster, "link");
+    assert_eq!(it.pass(20, &[1]).len(), 1);
+    assert_eq!(it.cluster.holders(1), [1, 3, 4, 5, 6]);
 }
 
 #[test]

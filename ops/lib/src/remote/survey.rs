@@ -271,6 +271,12 @@ impl Survey {
         {
             if let Some(error) = &node.error {
                 reasons.push(format!("{} is unreachable: {error}", node.name));
+            } else if let Some(reason) = node.unfit.get("hold").filter(|it| *it != "node_down")
+                && node.unfit.contains_key("commit")
+            {
+                // A passing obstacle prevents only one of these. Whether it is down, this survey knows better.
+                let name = &node.name;
+                reasons.push(format!("{name} does not count toward a majority: {reason}"));
             }
             reasons.extend(
                 node.alarms

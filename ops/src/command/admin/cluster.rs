@@ -124,21 +124,20 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 archive.take_if(|_| abandon_archive),
             );
             let changes = [
-                archive.map(|it| Change::SetArchive(it, id)),
-                replacement.map(|it| Change::AbandonArchive(it, id)),
-                take_over_archive.then_some(Change::TakeOverArchive),
-                archive_grace.map(|it| Change::ArchiveGrace(it.as_secs_f64().ceil() as u64)),
                 shards.map(Change::SetShards),
                 move_rate_limit.map(Change::LimitMoveRate),
                 replace_dead_after.map(Change::ReplaceDeadAfter),
                 heal_after.map(Change::HealAfter),
+                archive.map(|it| Change::SetArchive(it, id)),
+                replacement.map(|it| Change::AbandonArchive(it, id)),
+                take_over_archive.then_some(Change::TakeOverArchive),
+                archive_grace.map(|it| Change::ArchiveGrace(it.as_secs_f64().ceil() as u64)),
             ];
             let mut changes = Vec::from_iter(changes.into_iter().flatten());
             if changes.len() > 1 && client.level().await.map_err(catalog_failure)? >= Level::V5 {
                 changes = vec![Change::Several(changes)];
             }
-            // Older nodes take one at a time, so check the others before the first. Only the archive's
-            // checks need more than a plan there, which is why it comes first.
+            // Older nodes take one at a time, so check the others before the first.
             for change in changes.iter().skip(1) {
                 if *change != Change::TakeOverArchive {
                     client.plan(change).await.map_err(catalog_failure)?;

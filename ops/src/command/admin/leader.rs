@@ -1,6 +1,7 @@
 //! `leader`: moves leaderships. This needs no catalog quorum, and copies no data.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use ringwood_core::topology::KAFKA_GROUPS_LOG;
 use ringwood_net::client::admin::MemberState;
@@ -12,6 +13,9 @@ use ringwood_ops::remote::connect::{self, catalog_failure};
 use ringwood_ops::remote::survey::{Role, Survey};
 
 use super::{Ask, Flags, change_json, print, wait_until};
+
+/// How long a transfer waits for its target's obstacle to pass.
+const OBSTACLE_WAIT: Duration = Duration::from_secs(2);
 
 /// Choose which nodes lead the logs
 #[derive(Debug, clap::Args)]
@@ -43,6 +47,7 @@ enum Subcommand {
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let client = connect::open(global).await?;
+    let mut found = survey(&client).await;
     let mut plan = client.empty_plan().await.map_err(catalog_failure)?;
     let mut state = "done";
     match args.subcommand {
@@ -54,7 +59,12 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         } => {
             let node = node.or(to).expect("clap requires one");
             connect::require_log(&client, &log).await?;
-            let leader = check_target(&survey(&client).await, &log, &node)?;
+            let deadline = Instant::now() + OBSTACLE_WAIT;
+            while obstacle(&found, &node).is_some() && Instant::now() < deadline {
+                tokio::time::sleep(OBSTACLE_WAIT / 10).await;
+                found = survey(&client).await;
+            }
+            let leader = check_target(&found, &log, &node)?;
             plan.summary = format!("make {node} the leader of {log}");
             plan.steps = Vec::from_iter(
                 (leader != node)
@@ -70,7 +80,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         }
         Subcommand::Balance(flags) => {
             plan.summary = "balance the leaders".into();
-            let excess = excess(&survey(&client).await);
+            let excess = excess(&found);
             plan.steps = vec![format!(
                 "transfer about {excess} leaderships, and let manually transferred logs move again"
             )];
@@ -101,14 +111,14 @@ async fn survey(client: &Client) -> Survey {
     connect::survey_with(client, client.overview().await.ok().as_ref()).await
 }
 
-/// Why a node cannot lead. A slow disk may have recovered since the report.
+/// Why a node cannot lead.
 fn obstacle(survey: &Survey, name: &str) -> Option<String> {
     let is_willing = |state| !matches!(state, Some(MemberState::Drained | MemberState::Leaving));
     let mut nodes = survey.nodes.iter().filter(|it| it.name == name);
     let Some(node) = nodes.find(|it| it.reachable && is_willing(it.state)) else {
         return Some(format!("{name} is down, drained or leaving"));
     };
-    let reason = node.unfit.get("lead").filter(|it| *it != "disk_slow")?;
+    let reason = node.unfit.get("lead")?;
     Some(format!("{name} cannot lead: {}", reason.replace('_', " ")))
 }
 

@@ -183,6 +183,23 @@ fn change_json(plan: &Plan, state: &str, operation: Option<u64>) -> Value {
     })
 }
 
+/// Prints one document for each setting.
+fn print_change(
+    global: &Global,
+    plan: &Plan,
+    mut document: Value,
+    text: &str,
+) -> Result<Exit, Failure> {
+    if plan.parts.is_empty() || global.output == Output::Table {
+        return print(global, &document, text);
+    }
+    for part in &plan.parts {
+        document["plan"] = change_json(part, "", None)["plan"].take();
+        print(global, &document, text)?;
+    }
+    Ok(Exit::Ok)
+}
+
 impl Flags {
     fn prompts(self, ask: Ask) -> bool {
         !self.yes && ask != Ask::Never && std::io::stdin().is_terminal()
@@ -191,6 +208,9 @@ impl Flags {
     /// Shows the plan. Returns false after a dry run.
     async fn confirm(self, plan: &Plan, ask: Ask, global: &Global) -> Result<bool, Failure> {
         let document = change_json(plan, "planned", None);
+        if self.dry_run && global.output == Output::Json {
+            return print_change(global, plan, document, "").map(|_| false);
+        }
         self.confirm_text(&document, &plan_text(plan), ask, global)
             .await
     }
@@ -287,6 +307,9 @@ impl Flags {
         for part in change.parts() {
             Box::pin(consequences::add(client, part, &mut plan)).await;
         }
+        for (part, plan) in change.parts().iter().zip(&mut plan.parts) {
+            Box::pin(consequences::add(client, part, plan)).await;
+        }
         // A script must not take a member for removed while it still has a log.
         let end = |exit| match plan.incomplete.clone() {
             Some(refusal) => Err(catalog_failure(CatalogError::Refused(refusal))),
@@ -329,11 +352,8 @@ impl Flags {
         if change.is_about_access() {
             document["unconfirmed_nodes"] = json!(accepted.unconfirmed);
         }
-        end(print(
-            global,
-            &document,
-            &format!("done: {}\n", plan.summary),
-        )?)
+        let text = format!("done: {}\n", plan.summary);
+        end(print_change(global, &plan, document, &text)?)
     }
 }
 

@@ -10,7 +10,7 @@ use super::{Ask, Flags, change_json, overview, print};
 
 /// Move one replica of a log to another node
 ///
-/// Its number of replicas stays. Balancing may move the replica again, unless the log has a manual assignment.
+/// Its number of replicas stays. 'member balance' then leaves the log alone.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:

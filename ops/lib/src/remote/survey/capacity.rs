@@ -94,10 +94,6 @@ impl Capacity {
 
     fn add_disks(&mut self, overview: &Overview) {
         for member in &overview.members {
-            if let Some(reason) = member.unfit.get("vote") {
-                let (name, reason) = (&member.name, reason.replace('_', " "));
-                (self.warnings).push(format!("{name} does not count toward a majority: {reason}"));
-            }
             let Some(disk) = member.disk else { continue };
             if disk.is_nearly_full() {
                 self.warnings.push(format!(
