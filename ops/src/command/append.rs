@@ -14,10 +14,10 @@ use ringwood_ops::cli::units::{parse_count, parse_size, show_size};
 use ringwood_ops::records::{Format, Generated, Lines};
 use ringwood_ops::remote::connect;
 use ringwood_ops::transfer::append::options::Options;
-use ringwood_ops::transfer::append::{Ending, Source, append, record_size_max, tally};
+use ringwood_ops::transfer::append::{Ending, Source, append, check, record_size_max, tally};
 use ringwood_ops::transfer::failure::{append_failure, source_failure};
 
-use super::unasked::{Unasked, print_steps, require};
+use super::unasked::{Unasked, has_input, print_steps, require};
 
 /// Append each line of stdin as a record
 ///
@@ -121,6 +121,11 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     }
     if args.flags.dry_run {
         require(&client, Right::Append, Resource::Log, &args.log).await?;
+        let reads = args.count.is_some() || has_input();
+        tokio::select! {
+            checked = check(&client, &args.log, &args.options, source, reads) => checked?,
+            _ = stop.requested() => return Ok(Exit::Interrupted),
+        }
         let what = args.count.map_or("each line of the input".into(), |it| {
             format!("{} records", it - args.skip)
         });

@@ -1,12 +1,15 @@
 //! `--dry-run` and `--yes` for the commands that act at once. Scripts rely on that, so they never ask.
 
+use std::io::{BufRead, IsTerminal, stdin};
 use std::path::Path;
+use std::time::Duration;
 
 use ringwood_core::catalog::access::{Resource, Right};
 use ringwood_net::Client;
 use ringwood_net::config::writable_base;
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
+use ringwood_ops::cli::output;
 use ringwood_ops::remote::connect::catalog_failure;
 use serde_json::json;
 
@@ -49,4 +52,17 @@ pub(crate) async fn require(
     name: &str,
 ) -> Result<(), Failure> {
     (client.denial(right, on, name).await).map_or(Ok(()), |it| Err(catalog_failure(it)))
+}
+
+/// Whether input arrives for a dry run to check. A script may give it none, and leave stdin open.
+pub(crate) fn has_input() -> bool {
+    let (sender, peeked) = std::sync::mpsc::channel();
+    let peek =
+        || !stdin().is_terminal() && stdin().lock().fill_buf().is_ok_and(|it| !it.is_empty());
+    std::thread::spawn(move || sender.send(peek()));
+    let has_input = peeked.recv_timeout(Duration::from_secs(2)) == Ok(true);
+    if !has_input {
+        output::message("warning: no input has arrived, so none was checked");
+    }
+    has_input
 }

@@ -86,7 +86,7 @@ struct LogReport {
 
 pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
-    let report = match args.repair_from.is_empty() || args.flags.dry_run {
+    let report = match args.repair_from.is_empty() {
         true => examine(&Directory::lock(&args.dir)?)?,
         false => repair(args, global).await?,
     };
@@ -184,6 +184,9 @@ async fn repair_shard(
                         .await?,
                     ),
                 };
+                if args.flags.dry_run {
+                    break;
+                }
                 match repairer.repair(&log, damaged, donors).await {
                     Ok(mut done) => {
                         done.file = directory.in_node(&done.file);

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use ringwood_testing::{Fleet, eventually, feed, stderr, succeed, unused_address};
+use ringwood_testing::http::scrape;
+use ringwood_testing::{Fleet, eventually, exits, feed, stderr, succeed, unused_address};
 use serde_json::Value;
 
 #[track_caller]
@@ -50,6 +51,7 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
         "backup create new",
         "cert init --dir new",
         "append a --count 1",
+        "append a --count 1 --if-end 100 --producer 5 --sequence 0",
         "topic produce t",
         "scrub",
         "check perf --log a",
@@ -88,16 +90,25 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
         (5, "backup create n1/lock/x", "Not a directory"),
         (5, "backup restore-log copy a", "exists"),
         (5, "topic produce t -p 2", "no partition 2"),
+        (5, "topic produce t --input json", "line 1 is not a record"),
+        (5, "append a --input json", "line 1 is not a record"),
+        (5, "append a --if-end 7", "100"),
+        (5, "append a --producer 5 --sequence 7", "--sequence"),
+        (2, "user password bob", "several lines"),
         (5, "unpin n1 --node n1", "in use"),
         (5, "cluster set --heal-after 1h --archive /dev/null/x", "cannot use the archive"),
         (5, "cluster set --heal-after 1h --archive-grace 1h", "no archive"),
     ];
     for (code, args, words) in refused {
-        fleet.fails(code, &format!("{args} --dry-run"), words);
-        fleet.fails(code, args, words);
+        for args in [&format!("{args} --dry-run"), args] {
+            exits(&mut fleet.command(args), "x\ny\n", code, words);
+        }
     }
     assert_says(&fleet, "cluster show", "heal-after: off");
-    fleet.run(&set);
+    for flag in ["--dry-run", ""] {
+        let documents = fleet.run(&format!("{set} -o json {flag}"));
+        assert_eq!(documents.matches("ringwood.change/v1").count(), 3);
+    }
     assert_says(&fleet, "cluster show", "archive-grace: 1h");
     let off = "cluster set --replace-dead-after off";
     assert_says(&fleet, off, "down for 3600s");
@@ -125,7 +136,9 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
 
 #[test]
 fn one_replica_moves_and_status_says_why_it_is_not_rebuilt() {
-    let mut fleet = Fleet::start(1, "--logs a");
+    let (mut fleet, http) = (Fleet::init(1, "--logs a"), unused_address());
+    fleet.serve("n1", &format!("--http {http}"));
+    fleet.await_health();
     fleet.feed("append a", "kept\n");
     fleet.join("n2", "");
     fleet.change("member add n2");
@@ -146,6 +159,7 @@ fn one_replica_moves_and_status_says_why_it_is_not_rebuilt() {
         eventually(wait, || {
             let status = feed(&mut fleet.command("status"), b"");
             String::from_utf8_lossy(&status.stdout).contains(wait)
+                && scrape(&http)["healing_waits"] == 1.0
         });
     }
 }

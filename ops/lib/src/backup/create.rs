@@ -79,7 +79,7 @@ struct Backup<'a> {
     warnings: Vec<String>,
 }
 
-/// Fails as [`create`] would before its first write. It creates no directory.
+/// Fails as [`create`] would up to its first write. It creates no directory.
 pub async fn check(
     client: &Client,
     location: &str,
@@ -95,6 +95,9 @@ pub async fn check(
         }
     }
     let store = Store::open(location, false, timeout).await?;
+    if bucket_path(location).is_some() {
+        store.check_put(&Manifest::path("dry-run")).await?;
+    }
     (previous::check(client, &store, is_full, &mut Vec::new()).await).map(drop)
 }
 

@@ -125,6 +125,17 @@ impl Store {
         result.map_err(|it| self.failure("write to", &it))
     }
 
+    /// Fails if a bucket denies writing this object. An aborted upload needs the same right, and leaves no object.
+    pub(super) async fn check_put(&self, name: &str) -> Result<(), Failure> {
+        let begin = self.send(Access::Write, name, 0, |objects, path| async move {
+            let _ = objects.put_multipart(&path).await?.abort().await;
+            Ok(())
+        });
+        let failure = begin.await.err().map(|it| self.failure("write to", &it));
+        // Not every store has uploads in parts.
+        (failure.filter(|it| it.exit() == Exit::Auth)).map_or(Ok(()), Err)
+    }
+
     /// Like `put`, but returns false if the name is taken by other bytes.
     pub(super) async fn put_new(&self, name: &str, bytes: Vec<u8>) -> Result<bool, Failure> {
         let bytes = Bytes::from(bytes);

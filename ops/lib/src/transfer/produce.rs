@@ -68,7 +68,31 @@ fn parse_header(text: &str) -> Result<(Bytes, Option<Bytes>), &'static str> {
 }
 
 impl Options {
-    fn complete(&self, message: &mut Message) {
+    /// Fails at the first line of stdin that [`produce`] would refuse, and stores nothing.
+    pub async fn check_input(&self, rules: &Rules) -> Result<(), Failure> {
+        let (mut lines, mut number) = (Lines::new(tokio::io::stdin(), self.input, 0), 0);
+        let state = "nothing was stored";
+        let invalid = |error| source_failure(&error, state);
+        loop {
+            while let Some(mut message) = lines.take_ready().map_err(invalid)? {
+                number += 1;
+                self.admit(rules, &mut message, number, state)?;
+            }
+            if lines.is_ended() {
+                return Ok(());
+            }
+            lines.fill().await.map_err(invalid)?;
+        }
+    }
+
+    /// Completes and checks the input record with this number. `state` describes those before it.
+    fn admit(
+        &self,
+        rules: &Rules,
+        message: &mut Message,
+        number: u64,
+        state: &str,
+    ) -> Result<(), Failure> {
         if let (Some(delimiter), Some(line)) = (&self.key_delimiter, &mut message.value)
             && let Some(at) = line.windows(delimiter.len()).position(|it| it == delimiter)
         {
@@ -79,6 +103,14 @@ impl Options {
         }
         message.value.take_if(|it| self.tombstone && it.is_empty());
         message.headers.extend_from_slice(&self.header);
+        rules.admit(message, time::now()).map_err(|error| {
+            let (cause, topic) = (
+                format!("input record {number} is refused: {error}"),
+                &self.topic,
+            );
+            let fix = format!("{state}; 'ringwood topic describe {topic}' shows the settings");
+            Failure::new(Exit::Refused, cause).fix(fix)
+        })
     }
 }
 
@@ -183,15 +215,9 @@ impl Producer<'_> {
     }
 
     async fn enqueue(&mut self, mut message: Message) -> Result<(), Failure> {
-        self.options.complete(&mut message);
-        if let Err(error) = self.rules.admit(&mut message, time::now()) {
-            let number = self.settled + self.pending.len() as u64 + 1;
-            let cause = format!("input record {number} is refused: {error}");
-            return Err(Failure::new(Exit::Refused, cause).fix(format!(
-                "the records before it are stored; 'ringwood topic describe {}' shows the settings",
-                self.options.topic
-            )));
-        }
+        let number = self.settled + self.pending.len() as u64 + 1;
+        let state = "the records before it are stored";
+        (self.options).admit(&self.rules, &mut message, number, state)?;
         let count = self.partitions.logs.len();
         let index = match (self.options.partition, &message.key) {
             (Some(index), _) => index,

@@ -20,7 +20,7 @@ use ringwood_ops::remote::connect::{self, catalog_failure};
 use serde_json::json;
 
 use super::{Ask, Flags, print};
-use crate::command::unasked::{Unasked, print_steps};
+use crate::command::unasked::{Unasked, has_input, print_steps};
 
 const PASSWORD_SIZE_MAX: usize = 1024;
 
@@ -148,8 +148,11 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             user,
             remove,
             flags,
-            ..
+            generate,
         } if flags.dry_run => {
+            if !remove && !generate && has_input() {
+                read_password()?;
+            }
             let change = ringwood_kafka::set_password(&user, (!remove).then_some(""));
             let client = connect::open(global).await?;
             client.plan(&change).await.map_err(catalog_failure)?;

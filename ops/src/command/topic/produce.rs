@@ -10,7 +10,7 @@ use ringwood_ops::remote::topic::Partitions;
 use ringwood_ops::transfer::produce::{Options, produce};
 
 use crate::command::admin::{overview, topics};
-use crate::command::unasked::{Unasked, print_steps, require};
+use crate::command::unasked::{Unasked, has_input, print_steps, require};
 
 /// Append each line of stdin to a topic
 ///
@@ -58,6 +58,12 @@ pub(super) async fn run(Args { options, flags }: Args, global: &Global) -> Resul
         for index in partitions.select(options.partition.as_slice())? {
             let log = &partitions.logs[index];
             require(&client, Right::Append, Resource::Log, log).await?;
+        }
+        if has_input() {
+            tokio::select! {
+                checked = options.check_input(&rules) => checked?,
+                _ = stop.requested() => return Ok(Exit::Interrupted),
+            }
         }
         let step = format!("append each line of the input to {}", options.topic);
         return print_steps(global, &[step]);

@@ -325,6 +325,9 @@ fn listings_may_fail_and_lag_and_prune_deletes_in_bulk_and_reports_versions() {
             "",
         )
     };
+    let read_only = Mock::start(|it, _| (it.method != "GET").then_some(Fault::Refuse(403, "")));
+    let mut dry_run = read_only.backup(&fleet, "create", "--dry-run");
+    exits(&mut dry_run, "", 8, "cannot write");
     change(&|it| it.listed = Some(Vec::new()));
     run("create", "");
     change(&|it| {

@@ -7,12 +7,15 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use ringwood_core::client::check_batch;
 use ringwood_core::limits::{APPEND_RECORD_COUNT_MAX, LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX};
 use ringwood_net::client::{AppendError, Durability, Message};
 use ringwood_net::client::{Client, Outcome, Pending};
 use tokio::io::Stdin;
 use tokio::time::{Instant, sleep_until};
 
+use super::failure::{append_failure, source_failure};
+use crate::cli::exit::Failure;
 use crate::cli::signals::Stop;
 use crate::records::{Generated, LineError, Lines};
 use options::Options;
@@ -34,22 +37,61 @@ pub fn append<'a>(
     stop: &'a mut Stop,
 ) -> LocalBoxFuture<'a, (Tally, Ending)> {
     Box::pin(async move {
-        let appender = Appender {
-            client: &client.with_token(options.fence.unwrap_or(0)),
-            options,
-            log,
-            source,
-            size_max: RECORD_SIZE_MAX as u64,
-            pending: VecDeque::new(),
-            tally: Tally::new(skip),
-            ending: None,
-            give_up_at: None,
-        };
+        let client = &client.with_token(options.fence.unwrap_or(0));
+        let appender = Appender::new(client, log, options, source, skip);
         match options.is_atomic() {
             true => appender.run_atomic(stop).await,
             false => appender.run(stop).await,
         }
     })
+}
+
+/// Fails where [`append`] would, and stores nothing. It checks the source only if it `reads`.
+pub async fn check(
+    client: &Client,
+    log: &str,
+    options: &Options,
+    source: Source,
+    reads: bool,
+) -> Result<(), Failure> {
+    let refused = |error| append_failure(&format!("cannot append to {log}"), error);
+    // Token 0 changes nothing, and reads the current one.
+    match client.fence(log, 0).await {
+        Err(AppendError::StaleToken { current }) if options.fence >= Some(current) => {}
+        Err(AppendError::NotUpgraded) => {}
+        result => result.map_err(refused)?,
+    }
+    let mut is_repeat = false;
+    if let Some((producer, sequence)) = options.producer.zip(options.sequence) {
+        let client = client.with_token(options.fence.unwrap_or(0));
+        match client.next_sequence(log, producer, options.epoch).await {
+            Ok(expected) if sequence > expected => {
+                return Err(refused(AppendError::SequenceGap { expected }));
+            }
+            Err(AppendError::UnknownProducer) if sequence == 0 => {}
+            expected => is_repeat = sequence < expected.map_err(refused)?,
+        }
+    }
+    // A producer's repeated batch succeeds wherever the log ends.
+    if let Some(end) = options.if_end.filter(|_| !is_repeat)
+        && let Ok(end_offset) = client.end_offset(log).await
+        && end != end_offset
+    {
+        return Err(refused(AppendError::EndMismatch { end_offset }));
+    }
+    let mut appender = Appender::new(client, log, options, source, 0);
+    let size = if options.is_atomic() { usize::MAX } else { 1 };
+    let invalid = |error| source_failure(&error, "nothing was stored");
+    let mut has_more = reads;
+    while has_more {
+        let messages = appender.read_batch().await.map_err(invalid)?;
+        for batch in messages.chunks(size) {
+            check_batch(batch).map_err(refused)?;
+        }
+        // Generated records are all alike.
+        has_more = !messages.is_empty() && matches!(appender.source, Source::Lines(_));
+    }
+    Ok(())
 }
 
 /// The log's limit for a record, if the cluster answers.
@@ -125,7 +167,27 @@ struct Appender<'a> {
     give_up_at: Option<Instant>,
 }
 
-impl Appender<'_> {
+impl<'a> Appender<'a> {
+    fn new(
+        client: &'a Client,
+        log: &'a str,
+        options: &'a Options,
+        source: Source,
+        skip: u64,
+    ) -> Self {
+        Self {
+            client,
+            options,
+            log,
+            source,
+            size_max: RECORD_SIZE_MAX as u64,
+            pending: VecDeque::new(),
+            tally: Tally::new(skip),
+            ending: None,
+            give_up_at: None,
+        }
+    }
+
     /// Appends until the source ends or an error occurs, then waits for pending records.
     async fn run(mut self, stop: &mut Stop) -> (Tally, Ending) {
         loop {

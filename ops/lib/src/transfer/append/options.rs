@@ -16,17 +16,17 @@ pub struct Options {
     atomic: bool,
     /// Append only if the log ends at OFFSET; implies --atomic
     #[arg(long, value_name = "OFFSET", value_parser = parse_count::<u64>)]
-    if_end: Option<u64>,
+    pub(super) if_end: Option<u64>,
     /// Append under this producer id, so that repeating the command stores nothing twice; implies
     /// --atomic
     #[arg(long, value_name = "ID", requires = "sequence")]
-    producer: Option<u64>,
+    pub(super) producer: Option<u64>,
     /// The producer's epoch; a higher one fences a lower
     #[arg(long, value_name = "N", requires = "producer", default_value_t = 0)]
-    epoch: u32,
+    pub(super) epoch: u32,
     /// The number of records that the producer has stored in this epoch
     #[arg(long, value_name = "N", requires = "producer", value_parser = parse_count::<u64>)]
-    sequence: Option<u64>,
+    pub(super) sequence: Option<u64>,
     /// Key for each record that has none
     #[arg(long, value_parser = |key: &str| Ok::<_, String>(Bytes::from(key.to_owned())))]
     key: Option<Bytes>,
