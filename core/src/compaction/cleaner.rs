@@ -130,7 +130,7 @@ impl Cleaner {
         };
         let recent;
         self.appended.correct(host.dates());
-        if let Some(mut manifest) = self.manifest.take()
+        if let Some(mut manifest) = self.manifest.take().filter(|it| it.era >= logs.era())
             && !manifest.correct_times(host.dates())
         {
             recent = logs.offsets(false).await?;
@@ -143,10 +143,22 @@ impl Cleaner {
             }
         }
         let (mut kept, offsets) = Snapshot::load_checked(logs).await?;
+        let era = kept.manifest.era.max(logs.era());
+        if kept.needs_salvage(logs, offsets.stored.start) {
+            let run = Run {
+                logs,
+                host,
+                sizes: self.sizes,
+                kept: &kept,
+            };
+            kept.manifest = run.salvage(offsets.stored.start).await?;
+            kept.commit(logs).await?;
+        }
+        let is_new_era = std::mem::replace(&mut kept.manifest.era, era) < era;
         let step = step(&offsets);
         let has_changed = self.update(&step, &mut kept).await?;
         // Without older chunks before them, those of an unfinished run are freed at once.
-        if kept.manifest.chunk_count == 0 && kept.has_unfinished_run() {
+        if is_new_era || kept.manifest.chunk_count == 0 && kept.has_unfinished_run() {
             return self.commit(&step, &mut kept).await;
         }
         let work = (self.plan(&step, &kept.manifest, kept.has_unfinished_run())).await?;

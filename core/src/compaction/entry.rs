@@ -121,6 +121,9 @@ impl Manifest {
         if self.is_measured {
             put_number(&mut key, self.waste);
             (self.index.iter()).for_each(|span| put_number(&mut key, span.size));
+            if self.era > 0 {
+                put_number(&mut key, self.era);
+            }
         }
         Some(key)
     }
@@ -293,6 +296,7 @@ impl<'a> Input<'a> {
                 for span in &mut it.index {
                     span.size = key.bounded()?;
                 }
+                it.era = key.number().unwrap_or(0);
                 let sum = (it.index.iter()).try_fold(0_u64, |sum, it| sum.checked_add(it.size));
                 (sum == Some(it.size)).then_some(())?;
             }

@@ -25,6 +25,8 @@ pub(super) struct Manifest {
     /// Whether `size`, `waste` and the sizes of the spans are known. Release 0.1.2 stores an estimate.
     pub(super) is_measured: bool,
     pub(super) history: History,
+    /// The [`Logs::era`] in which a cleaner last compared it with the main log's start.
+    pub(super) era: u64,
     pub(super) first_tombstone: Option<u64>,
     /// Chunks per element of `index`.
     pub(super) stride: u64,
@@ -109,6 +111,7 @@ impl Default for Manifest {
             waste: 0,
             is_measured: true,
             history: History::Known(Witness::default()),
+            era: 0,
             first_tombstone: None,
             stride: 1,
             index: Vec::new(),

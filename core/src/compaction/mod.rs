@@ -14,7 +14,8 @@
 //! ```
 //!
 //! If the main log is trimmed beyond the manifest's end, by retention or by an older client, all
-//! chunks count as trimmed too: the tombstones of their keys may be gone.
+//! chunks count as trimmed too: the tombstones of their keys may be gone. The exception is a trim
+//! that is first seen after a recovery, which may have lost the trim's manifest.
 //!
 //! The procedures are futures that wait only for [`Logs`] and [`Host`], so tests run them step by step.
 
@@ -45,7 +46,7 @@ use crate::clocks::Dates;
 /// Why a procedure stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Error<E> {
-    /// Another writer appended to the kept log, or trimmed what was to be read.
+    /// Another writer appended to the kept log, or trimmed what was to be read, or has yet to replace a lost manifest.
     Overtaken,
     /// The kept log holds something other than chunks and manifests.
     Malformed,
@@ -77,6 +78,9 @@ pub struct Extent {
 #[expect(async_fn_in_trait, reason = "callers know the implementation")]
 pub trait Logs {
     type Cause;
+
+    /// The number of the cluster's recoveries.
+    fn era(&self) -> u64;
 
     /// The main log's first offset and its end. Only a linearizable result is up to date.
     async fn offsets(&self, is_linearizable: bool) -> Result<Offsets, Error<Self::Cause>>;

@@ -51,6 +51,9 @@ pub struct View {
 impl View {
     async fn load<L: Logs>(logs: &L, first_offset: u64) -> Result<Self, Error<L::Cause>> {
         let snapshot = Snapshot::load(logs).await?;
+        if snapshot.needs_salvage(logs, first_offset) {
+            return Err(Error::Overtaken);
+        }
         let has_unfinished_run = snapshot.has_unfinished_run();
         let mut manifest = snapshot.manifest;
         manifest.follow_trim(first_offset);
@@ -205,7 +208,9 @@ pub async fn find_time<L: Logs>(
 pub async fn trim<L: Logs>(logs: &L, before: u64) -> Result<u64, Error<L::Cause>> {
     retry!(async {
         let (mut kept, offsets) = Snapshot::load_checked(logs).await?;
-        if before > kept.manifest.end {
+        if before < offsets.stored.start && kept.needs_salvage(logs, offsets.stored.start) {
+            return Err(Error::Overtaken);
+        } else if before > kept.manifest.end {
             // This frees both logs without an append, which a full disk would refuse.
             logs.trim(before).await?;
             logs.trim_kept(kept.at.unwrap_or(0)).await?;

@@ -40,6 +40,7 @@ impl Restoration {
             appended: Marks::default(),
             cleaned: Marks::default(),
             history: History::Known(Witness::default()),
+            era: 0,
             ..manifest
         };
         Some(Snapshot::new(manifest, at, self.end).encode())

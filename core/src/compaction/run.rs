@@ -118,14 +118,39 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
             Err(Error::NoRoom(_)) if output.written_end > old.end => output.written_end,
             Err(error) => return Err(error),
         };
-        Ok(Manifest {
+        Ok(self.manifest_of(output, end))
+    }
+
+    /// Replaces a manifest that a recovery has lost, with the chunks that reach furthest. The main log
+    /// starts at `end`.
+    pub(super) async fn salvage(&self, end: u64) -> Result<Manifest, Error<L::Cause>> {
+        let mut old = self.kept.manifest.clone();
+        if let Some(attempt) = self.kept.attempt.filter(|it| it.base < self.kept.end) {
+            let output = self.adopt(attempt).await?;
+            if output.written_end >= old.end {
+                return Ok(self.manifest_of(output, end));
+            }
+        }
+        match self.logs.read_kept(old.base, 1).await {
+            Ok(_) => old.end = end,
+            // The trim was meant for the chunks too.
+            Err(Error::Overtaken) => old.raise_start(end),
+            Err(error) => return Err(error),
+        }
+        Ok(old)
+    }
+
+    fn manifest_of(&self, output: Output, end: u64) -> Manifest {
+        let old = &self.kept.manifest;
+        Manifest {
             start: old.start,
             end,
+            era: old.era,
             history: old.history,
             appended: old.appended.clone(),
             cleaned: old.cleaned.clone(),
             ..output.manifest
-        })
+        }
     }
 
     async fn resumable(&self, goal: &Goal) -> Result<Option<Attempt>, Error<L::Cause>> {

@@ -90,6 +90,14 @@ impl Snapshot {
         self.at.map_or(0, |at| at + RECORD_COUNT) < self.end
     }
 
+    /// Whether a recovery may have lost the manifest that trimmed the main log to `first_offset`. Only the
+    /// cleaner can then tell which chunks count.
+    pub(super) fn needs_salvage(&self, logs: &impl Logs, first_offset: u64) -> bool {
+        let it = &self.manifest;
+        let has_chunks = it.chunk_count > 0 || self.has_unfinished_run();
+        it.era < logs.era() && it.end < first_offset && has_chunks
+    }
+
     /// Counts the bytes of a manifest that release 0.1.2 wrote.
     pub(super) async fn measure<L: Logs>(
         &mut self,

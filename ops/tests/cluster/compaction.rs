@@ -5,8 +5,10 @@ use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use ringwood_core::frame::client::TrimRequest;
 use ringwood_net::client::{FetchError, Message, ReadMode};
 use ringwood_testing::http::scrape;
+use ringwood_testing::wire::Wire;
 use ringwood_testing::{Fleet, eventually, runtime, start, unused_address};
 use serde_json::{Value, json};
 
@@ -220,6 +222,28 @@ fn await_run(fleet: &Fleet) {
     eventually("the log is cleaned", || {
         runtime.block_on(client.stored_bounds(log)).unwrap().start >= end - 1
     });
+}
+
+#[test]
+fn cleaned_records_outlast_a_recovery_that_finds_a_trim_without_its_manifest() {
+    let (mut fleet, mut table) = (Fleet::start(1, "--logs c"), Table::new());
+    write(&fleet, &mut table, (0..3).map(|it| (it, Some("old"))));
+    fleet.change(&format!("log alter c {EAGER}"));
+    await_run(&fleet);
+    // This pauses the cleaner. The trim stands for a run that this replica's kept log has missed.
+    fleet.run("lease acquire kafka/backup --holder h --ttl 10s");
+    write(&fleet, &mut table, (3..5).map(|it| (it, Some("new"))));
+    let mut wire = Wire::greet(&fleet.addresses["n1"]);
+    wire.send(&TrimRequest {
+        request: 1,
+        before: 4,
+        group: 1,
+    });
+    await_run(&fleet);
+    fleet.kill("n1");
+    fleet.run("recover n1 --yes");
+    fleet.serve("n1", "");
+    assert_eq!(offsets(&fleet, ""), [0, 1, 4]);
 }
 
 #[test]

@@ -47,6 +47,7 @@ struct World {
     stable_end: Cell<u64>,
     kept: RefCell<Vec<Append>>,
     kept_first: Cell<u64>,
+    era: Cell<u64>,
     /// The bytes that the kept log may take in all.
     disk_size: Cell<u64>,
 }
@@ -63,6 +64,7 @@ impl World {
             stable_end: Cell::new(0),
             kept: RefCell::default(),
             kept_first: Cell::new(0),
+            era: Cell::new(0),
             disk_size: Cell::new(u64::MAX),
         }
     }
@@ -219,6 +221,10 @@ impl World {
 
 impl Logs for World {
     type Cause = Lost;
+
+    fn era(&self) -> u64 {
+        self.era.get()
+    }
 
     async fn offsets(&self, _: bool) -> Outcome<Offsets> {
         let offsets = || Offsets {

@@ -241,6 +241,32 @@ fn offsets_that_a_recovery_has_freed_are_cleaned_again() {
 }
 
 #[test]
+fn a_recovery_that_keeps_a_trim_without_its_manifest_loses_only_the_lost_chunks() {
+    // Each record has its own chunk. The second run writes eight, and its manifest.
+    for (lost_count, is_freed) in (1..=9).map(|it| (it, false)).chain([(9, true)]) {
+        let (world, policy, value) = (World::new(0), eager(|_| {}), "v".repeat(40));
+        for keys in [0..5, 5..9] {
+            keys.for_each(|key| world.put(&key.to_string(), Some(&value)));
+            settle(&world, &mut cleaner(0), &policy);
+        }
+        world.kept.borrow_mut().truncate(14 - lost_count as usize);
+        world.kept_first.set(8 * u64::from(is_freed));
+        world.era.set(1);
+        let (mut read, mut cut) = (Box::pin(start(&world, 8)), Box::pin(trim(&world, 1)));
+        assert!(
+            (0..99).all(|_| poll(read.as_mut()).is_pending() && poll(cut.as_mut()).is_pending())
+        );
+        settle(&world, &mut cleaner(1), &policy);
+        let end = if is_freed { 0 } else { 4.max(9 - lost_count) };
+        assert_eq!(world.offsets_read(), Vec::from_iter((0..end).chain([8])));
+        // A later trim applies to the chunks again.
+        world.first.set(9);
+        settle(&world, &mut cleaner(2), &policy);
+        assert_eq!(finish(start(&world, 9)), Ok(9));
+    }
+}
+
+#[test]
 fn a_run_holds_at_most_two_copies_of_a_large_record() {
     const SIZE: usize = 16 << 20;
     for distinct_size in [SIZE, 1000] {

@@ -6,7 +6,7 @@ use ringwood_core::client::{Fragments, Isolation};
 use ringwood_core::compaction::{self, Append, Error, Extent, Logs, Offsets};
 use ringwood_core::id::GroupId;
 use ringwood_core::log::block::Block;
-use ringwood_core::topology::kept_name;
+use ringwood_core::topology::{era_of, kept_name};
 
 use super::ReadRequest;
 use super::bounds::PAST_END;
@@ -112,6 +112,10 @@ fn failed(error: FetchError) -> Error<Cause> {
 
 impl Logs for Compacted {
     type Cause = Cause;
+
+    fn era(&self) -> u64 {
+        era_of(self.client.revision())
+    }
 
     async fn offsets(&self, is_linearizable: bool) -> Outcome<Offsets> {
         let mode = match is_linearizable {
