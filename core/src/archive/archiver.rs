@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::{Archived, Builder, Chain, Error, Head, Link, Objects, Writer};
+use super::{Archived, Builder, Chain, Error, Head, Link, Objects, Want, Writer};
 use crate::bugs::{self, Bug};
 use crate::clocks::Dates;
 use crate::id::{GroupId, Nanos, NodeId};
@@ -16,6 +16,8 @@ const WAIT_PART: u64 = 8;
 /// A confirmation may take this many seconds, and then lets records leave the disks for that many.
 const CONFIRMATION_TIME_MAX: u64 = 50;
 const EVIDENCE_TTL: u64 = 10;
+/// Failing steps download the same object only once in this many seconds.
+const VERDICT_TTL: u64 = 30;
 /// The objects that one step confirms, and the links that are remembered for later steps.
 const CONFIRMATION_COUNT_MAX: usize = 16;
 const LOCAL_COUNT_MAX: usize = 1024;
@@ -76,7 +78,8 @@ pub trait Host: Objects {
 
     /// False if this node misses the object or a part of it. Otherwise it fails unless a
     /// [majority](Tier::is_majority) finds the object, each replica through its own path to the store.
-    async fn confirm(&self, object: &Link) -> Result<bool, Self::Cause>;
+    /// This node need not look if it `has_read` the object just now.
+    async fn confirm(&self, object: &Link, has_read: bool) -> Result<bool, Self::Cause>;
 
     /// The sizes of the log's objects, by name.
     async fn list(&self) -> Result<BTreeMap<String, u64>, Self::Cause>;
@@ -100,6 +103,8 @@ pub struct Archiver {
     uploaded: Option<Head>,
     /// Until when its confirmation counts.
     confirmed: Option<Nanos>,
+    /// Recent downloads that no confirmation has used: the object, the time and any damage.
+    verdicts: Vec<(Link, u64, Option<Want>)>,
     /// Consecutive objects whose records are the next to leave the disks.
     local: VecDeque<Link>,
     /// The local limits, and when it first saw them.
@@ -119,19 +124,6 @@ impl Tier {
     pub fn is_majority(&self, nodes: &[NodeId]) -> bool {
         let count = |set: &[NodeId]| set.iter().filter(|it| nodes.contains(it)).count();
         (self.voters.iter()).all(|set| set.is_empty() || 2 * count(set) > set.len())
-    }
-
-    /// Until when the object's records may leave the disks; `None` if it is missing. The step `began` then.
-    async fn confirm<H: Host>(
-        &self,
-        host: &H,
-        link: &Link,
-        began: u64,
-    ) -> Result<Option<Nanos>, H::Cause> {
-        let latest = host.now() + CONFIRMATION_TIME_MAX;
-        let is_found = host.confirm(link).await?;
-        let seconds = host.now().min(latest) - began + EVIDENCE_TTL;
-        Ok(is_found.then(|| self.now.after(Nanos::from_millis(1000 * seconds))))
     }
 
     fn limits(&self) -> Retention {
@@ -207,6 +199,33 @@ impl Archiver {
         result
     }
 
+    /// A read that meets the damage that a step has found in this object.
+    #[must_use]
+    pub fn damage_in(&self, link: &Link) -> Option<Want> {
+        self.verdicts.iter().find(|it| it.0 == *link)?.2
+    }
+
+    /// Until when the object's records may leave the disks; `None` if it is missing or corrupt. The step `began` then.
+    async fn confirm<H: Host>(
+        &mut self,
+        host: &H,
+        tier: &Tier,
+        link: &Link,
+        began: u64,
+    ) -> Result<Option<Nanos>, H::Cause> {
+        self.verdicts.retain(|it| began < it.1 + VERDICT_TTL);
+        let reads = self.verdicts.iter().all(|it| it.0 != *link);
+        if reads {
+            let object = host.read(link, 0..link.stored_size()).await?;
+            (self.verdicts).push((*link, host.now(), link.damage_in(&object)));
+        }
+        let latest = host.now() + CONFIRMATION_TIME_MAX;
+        let is_found = self.damage_in(link).is_none() && host.confirm(link, reads).await?;
+        self.verdicts.retain(|it| !is_found || it.0 != *link);
+        let seconds = host.now().min(latest) - began + EVIDENCE_TTL;
+        Ok(is_found.then(|| tier.now.after(Nanos::from_millis(1000 * seconds))))
+    }
+
     fn wants_evidence(&mut self, tier: &Tier, now: u64) -> bool {
         let limits = tier.log.tiering.local();
         self.local_limits = (self.local_limits.filter(|it| it.0 == limits)).or(Some((limits, now)));
@@ -250,8 +269,8 @@ impl Archiver {
             links = all.iter().take(LOCAL_COUNT_MAX).copied().collect();
         }
         let next = links.iter().take(CONFIRMATION_COUNT_MAX);
-        for link in next.filter(|it| self.is_leaving(tier, it, now)) {
-            let until = tier.confirm(host, link, now).await?;
+        for link in Vec::from_iter(next.filter(|it| self.is_leaving(tier, it, now))) {
+            let until = self.confirm(host, tier, link, now).await?;
             host.offer(Offer::Found(*link, until.ok_or(Error::Damaged(*link))?));
         }
         self.local = links;
@@ -297,7 +316,11 @@ impl Archiver {
             return Ok(());
         };
         if self.confirmed.is_none() {
-            self.confirmed = tier.confirm(host, &head.last, now).await?;
+            self.confirmed = match tier.is_urgent {
+                true => self.confirm(host, tier, &head.last, now).await?,
+                // It is downloaded only when its records are about to leave the disks.
+                false => host.confirm(&head.last, false).await?.then_some(Nanos(0)),
+            };
         }
         let Some(until) = self.confirmed else {
             self.uploaded = None;

@@ -4,8 +4,8 @@
 //!
 //! 1. Only committed blocks are uploaded, and objects never change.
 //! 2. An object joins a log only through a committed block, and only after the object that it names.
-//! 3. A record leaves the disks only if a majority of the replicas has just found its object, or if it is below
-//!    the log's start.
+//! 3. A record leaves the disks only if a majority of the replicas has just found its object and the leader has
+//!    verified its checksums, or if it is below the log's start.
 //! 4. An object is deleted only if committed state proves that it will never be needed. So a deposed
 //!    leader may act on what it knows. After a start of all nodes, older objects also [wait](crate::topology::Grace).
 //! 5. A failure of the store never makes a read answer `trimmed`, which would reset Kafka consumers.

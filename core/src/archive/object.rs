@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::{Head, Link};
+use super::{Head, Link, Want};
 use crate::frame::sum::crc32c;
 use crate::limits::FETCH_SIZE_MAX;
 use crate::log::block::Block;
@@ -100,14 +100,18 @@ impl Link {
     /// The blocks of the whole object, unless it is corrupt.
     #[must_use]
     pub fn blocks_of(&self, object: &Bytes) -> Option<Bytes> {
-        let (blocks, footer) = object.split_at_checked(self.size as usize)?;
-        for piece in self.check_footer(footer)?.pieces {
-            let bytes = blocks
-                .get(piece.position as usize..)?
-                .get(..piece.size as usize)?;
-            (crc32c(bytes) == piece.sum).then_some(())?;
-        }
-        Some(object.slice(..blocks.len()))
+        (self.damage_in(object).is_none()).then(|| object.slice(..self.size as usize))
+    }
+
+    /// A read that fails, if the whole object is corrupt.
+    pub(super) fn damage_in(&self, object: &[u8]) -> Option<Want> {
+        let (blocks, footer) = object.split_at(object.len().min(self.size as usize));
+        let Some(footer) = self.check_footer(footer) else {
+            return Some(Want::Offset(self.end.saturating_sub(1)));
+        };
+        let bytes = |it: &Piece| blocks.get(it.position as usize..)?.get(..it.size as usize);
+        let piece = (footer.pieces.iter()).find(|it| bytes(it).map(crc32c) != Some(it.sum))?;
+        Some(Want::Fragment(piece.index))
     }
 
     pub(super) fn check_footer(&self, bytes: &[u8]) -> Option<Footer> {

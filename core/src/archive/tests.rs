@@ -63,7 +63,7 @@ impl Host for Store {
     async fn put(&self, _: &str, _: Vec<u8>) -> Result<(), ()> {
         Err(())
     }
-    async fn confirm(&self, link: &Link) -> Result<bool, ()> {
+    async fn confirm(&self, link: &Link, _: bool) -> Result<bool, ()> {
         self.confirmed.borrow_mut().push(link.number);
         Ok(true)
     }
@@ -311,7 +311,7 @@ fn an_object_with_a_date_in_the_future_expires_with_a_later_one_or_after_a_perio
 }
 
 #[test]
-fn an_object_costs_one_confirmation_and_no_read_while_the_local_limit_passes_through_it() {
+fn an_object_costs_one_confirmation_and_one_read_while_the_local_limit_passes_through_it() {
     let (mut store, mut head, mut archiver) = (Store::default(), None, Archiver::new(1));
     for number in 0..20_u64 {
         (head, store.now) = (Some(extend(&mut store, head, 0)), 60 * number);
@@ -322,6 +322,6 @@ fn an_object_costs_one_confirmation_and_no_read_while_the_local_limit_passes_thr
             finish(archiver.step(&store, &tier)).unwrap();
             assert_eq!(*store.confirmed.borrow(), Vec::from_iter(0..wanted / 2));
         }
-        assert_eq!(store.read_count.get(), 0);
+        assert_eq!(store.read_count.get(), usize::from(number > 4));
     }
 }

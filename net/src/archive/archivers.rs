@@ -152,6 +152,12 @@ impl Uploader {
             }
         }
         let result = self.archiver.step(&host, tier).await.and(result);
+        if let Err(Error::Damaged(link)) = &result
+            && let Some(want) = self.archiver.damage_in(link)
+            && link.end <= tier.pending.start
+        {
+            host.service.suspect(tier.group, want);
+        }
         (self, host.report(Subject::Upload(tier.group), result))
     }
 }
@@ -163,7 +169,7 @@ impl Leader {
         let cause = result.err().and_then(|error| match error {
             Error::Request(cause) => Some(cause),
             Error::Damaged(link) if link.end > self.tier.pending.start => Some(format!(
-                "an object of log {} is missing after its upload",
+                "an object of log {} is missing or corrupt after its upload",
                 self.tier.log.name
             )),
             Error::Damaged(link) => {
@@ -218,7 +224,9 @@ impl Service {
                 if let Some((sweeper, _)) = sweepers.idle.get_mut(&key(tier)) {
                     sweeper.follow(&mut it.archiver, now);
                 }
-                is_due.then_some(tier.pending_size.min(LARGE_BODY_SIZE_MAX as u64))
+                let verified = tier.archived.filter(|_| !tier.unconfirmed.is_empty());
+                let size = tier.pending_size.max(verified.map_or(0, |it| it.size()));
+                is_due.then_some(size.min(LARGE_BODY_SIZE_MAX as u64))
             };
             uploaders.start(&tiers, Uploader::new, due, |it, tier| it.step(host(tier)));
             let due = |it: &mut Sweeper, tier: &Tier| {

@@ -111,9 +111,9 @@ impl Host for Leader {
         self.service.check_claim().await
     }
 
-    async fn confirm(&self, object: &Link) -> Result<bool, String> {
+    async fn confirm(&self, object: &Link, has_read: bool) -> Result<bool, String> {
         let folder = self.folder().await?;
-        self.service.confirm(&folder, &self.tier, object).await
+        (self.service.confirm(&folder, &self.tier, object, has_read)).await
     }
 
     async fn list(&self) -> Result<BTreeMap<String, u64>, String> {

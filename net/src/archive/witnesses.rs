@@ -90,9 +90,10 @@ impl Service {
         folder: &Folder,
         tier: &Tier,
         link: &Link,
+        has_read: bool,
     ) -> Result<bool, String> {
         let (path, size) = (&folder.object(tier.group, &link.name()), link.stored_size());
-        if !folder.has_whole(path, size).await? {
+        if !has_read && !folder.has_whole(path, size).await? {
             // A directory that is not mounted is an outage, and not damage.
             return folder.claims().await.map(|_| false);
         }

@@ -128,7 +128,7 @@ impl Host for Folder<'_> {
         self.reach()
     }
 
-    async fn confirm(&self, object: &Link) -> Result<bool, ()> {
+    async fn confirm(&self, object: &Link, _: bool) -> Result<bool, ()> {
         self.read(object, 0..1).await.map(|_| true)
     }
 

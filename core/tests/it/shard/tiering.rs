@@ -422,7 +422,7 @@ impl Host for Node<'_> {
         self.0.change(name, Some(bytes.into())).await
     }
 
-    async fn confirm(&self, object: &Link) -> Result<bool, ()> {
+    async fn confirm(&self, object: &Link, _: bool) -> Result<bool, ()> {
         Ok(!self.read(object, 0..1).await?.is_empty())
     }
 

@@ -241,6 +241,28 @@ fn a_log_with_one_replica_frees_nothing_while_the_other_nodes_are_silent() {
     fleet.await_eviction("a");
 }
 
+#[test]
+fn the_records_of_a_corrupt_object_stay_on_the_disks() {
+    let fleet = Fleet::start(1, "--logs a --shards 1");
+    let (archive, lines) = (
+        fleet.dir("archive"),
+        ("x".repeat(1 << 19) + "\n").repeat(34),
+    );
+    fleet.set_archive(archive.url());
+    fleet.feed("append a", &lines);
+    fleet.run("log alter a --tier");
+    let first = || {
+        objects(&archive, ".")
+            .into_iter()
+            .find(|it| !it.contains('#'))
+    };
+    eventually("an object is uploaded", || first().is_some());
+    archive.change(&first().unwrap(), &|bytes| bytes[5 << 20] ^= 1);
+    fleet.change(&format!("log alter a {TIERED}"));
+    fleet.await_alarm("archive damaged");
+    assert!(fleet.run("read a") == lines);
+}
+
 fn truncate(path: &Path) {
     let file = std::fs::File::options().write(true).open(path);
     file.unwrap().set_len(10).unwrap();
