@@ -76,8 +76,8 @@ pub enum Input<'a> {
     Packet(SocketAddr, &'a [u8]),
     /// Sets the configured addresses of a member. They are pinged whenever it is not alive.
     Seed(NodeId, &'a [SocketAddr]),
-    /// A member has been removed from the cluster, and is no seed any more.
-    Unseed(NodeId),
+    /// Sets the cluster's nodes, in ascending order. All others are forgotten and ignored.
+    Nodes(&'a [NodeId]),
     /// Announces a shutdown. Later inputs are ignored.
     Leave,
 }
@@ -259,9 +259,7 @@ impl Gossip {
                     self.syncer.reconnect_now(now);
                 }
             }
-            Input::Unseed(id) => {
-                self.view.seeds.remove(&id);
-            }
+            Input::Nodes(ids) => self.view.restrict_to(ids),
             Input::Leave => {
                 self.view.leave(now);
                 self.spread(LEAVE_FANOUT);
@@ -304,7 +302,7 @@ impl Gossip {
             updates,
         } = Packet::decode(&body).ok_or(Rejection::Malformed)?;
         let (me, sender) = (self.view.me.claim, from.claim);
-        if to.id != me.id || sender.id == me.id {
+        if to.id != me.id || sender.id == me.id || !self.view.admits(sender.id) {
             return Err(Rejection::Foreign);
         }
         let mut reply = Route {

@@ -51,6 +51,8 @@ pub(super) struct View {
     /// Changes to report at the end of the step.
     pub(super) changes: Vec<Record>,
     pub(super) has_lifeguard: bool,
+    /// The only members, in ascending order; `None` admits any.
+    nodes: Option<Vec<NodeId>>,
     health_score: u64,
     suspicions: BTreeMap<NodeId, Suspicion>,
     /// Members whose records are being spread, and how often each was sent; least first.
@@ -71,11 +73,26 @@ impl View {
             tombstones: BTreeMap::new(),
             changes: Vec::new(),
             has_lifeguard,
+            nodes: None,
             health_score: 0,
             suspicions: BTreeMap::new(),
             queue: Vec::new(),
             next_takeover: Nanos(0),
             conflict_until: Nanos(0),
+        }
+    }
+
+    pub(super) fn admits(&self, id: NodeId) -> bool {
+        id == self.me.claim.id
+            || (self.nodes.as_ref()).is_none_or(|it| it.binary_search(&id).is_ok())
+    }
+
+    pub(super) fn restrict_to(&mut self, nodes: &[NodeId]) {
+        self.nodes = Some(nodes.to_vec());
+        self.seeds.retain(|id, _| nodes.binary_search(id).is_ok());
+        let known = self.table.iter().map(|it| it.claim.id);
+        for id in Vec::from_iter(known.filter(|it| !self.admits(*it))) {
+            self.forget(id);
         }
     }
 
@@ -149,7 +166,7 @@ impl View {
             return true;
         }
         // Otherwise nodes would hand forgotten members back to each other forever.
-        if claim.state != State::Alive {
+        if claim.state != State::Alive || !self.admits(claim.id) {
             return false;
         }
         if self.table.active_count() + self.tombstones.len() < MEMBER_COUNT_MAX {
@@ -191,6 +208,7 @@ impl View {
 
     fn forget(&mut self, id: NodeId) {
         self.table.remove(id);
+        self.suspicions.remove(&id);
         self.tombstones.remove(&id);
         self.contacts.remove(&id);
         self.queue.retain(|(queued, _)| *queued != id);

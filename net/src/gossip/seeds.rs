@@ -40,7 +40,7 @@ impl Seeds {
         })
     }
 
-    /// Takes the nodes of a topology, and returns those that were removed.
+    /// Takes the nodes of a topology, and returns them in ascending order.
     pub(super) fn follow(&mut self, topology: &Topology) -> Vec<NodeId> {
         let nodes = topology
             .nodes
@@ -54,11 +54,7 @@ impl Seeds {
                 .iter()
                 .filter_map(|(id, address)| Some((*id, vec![address.parse().ok()?]))),
         );
-        old.into_keys().filter(|id| !self.contains(*id)).collect()
-    }
-
-    pub(super) fn contains(&self, id: NodeId) -> bool {
-        self.configured.contains_key(&id)
+        self.configured.keys().copied().collect()
     }
 
     /// Starts lookups for the nodes that are new or absent, unless earlier ones are still queued.

@@ -160,9 +160,8 @@ impl Driver {
         while !self.plan.shards_stopping.load(Ordering::Acquire) {
             let now = clock::now();
             if let Some(topology) = self.plan.board.take_topology() {
-                for removed in self.seeds.follow(&topology) {
-                    self.step(Input::Unseed(removed));
-                }
+                let nodes = self.seeds.follow(&topology);
+                self.step(Input::Nodes(&nodes));
                 self.learned.follow(&self.seeds.configured);
                 self.may_store = topology.level >= Level::V4;
             }
@@ -292,10 +291,6 @@ impl Driver {
         }
         self.plan.board.publish_moved(self.learned.moved());
         let mut members: Vec<_> = self.gossip.members().map(Member::new).collect();
-        // A removed node is listed only while it runs.
-        members.retain(|it| {
-            self.seeds.contains(it.id) || matches!(it.state, State::Alive | State::Suspect)
-        });
         members.sort_by(|one, other| one.name.cmp(&other.name));
         let counters = self.gossip.counters();
         let report = Members {

@@ -150,6 +150,13 @@ fn a_removed_node_loses_its_rights_on_every_port() {
     assert_eq!(served(), [true; 3]);
     fleet.change("member remove n2");
     await_log(&fleet, "n2", "was removed from the cluster");
+    eventually("n1 drops its gossip", || {
+        let view = fleet.json(&format!(
+            "gossip members --endpoints {}",
+            fleet.addresses["n1"]
+        ));
+        view["members"][1].is_null() && view["packets"]["foreign"] != 0
+    });
     // It cannot follow the catalog any more, so clients must not get its list of logs.
     let [first, second] = ["n1", "n2"].map(|it| fleet.addresses[it].clone());
     fleet.run(&format!("log create later --endpoints {second},{first}"));
