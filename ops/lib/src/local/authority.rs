@@ -192,12 +192,14 @@ impl Authority<'_> {
             stage(&key_path, &key.serialize_pem(), true)?,
             stage(&path, &certificate.pem(), false)?,
         ];
-        // An expired CA, or a key that is not the CA's, must not replace a working certificate.
+        // A key that is not the CA's must not replace a working certificate.
         let checked =
             Tls::load(self.0.join(CA_FILE), &staged[1], &staged[0]).and_then(|it| it.verify());
         if let Err(error) = checked {
             staged.iter().for_each(|it| drop(fs::remove_file(it)));
-            return Err(refusal::refused(error).fix(format!("check that {CA_KEY_FILE} belongs to the first certificate in {CA_FILE}, and that it has not expired")));
+            return Err(refusal::refused(error).fix(format!(
+                "check that {CA_KEY_FILE} belongs to the first certificate in {CA_FILE}"
+            )));
         }
         Ok(staged)
     }
