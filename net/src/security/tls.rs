@@ -120,10 +120,11 @@ impl Tls {
         self.loaded().expiries
     }
 
-    /// Checks that the trusted CAs had issued the certificate, and that it was current when loaded.
+    /// Checks that a certificate is current and from the trusted CAs, before it and its key are in their files.
     #[doc(hidden)]
-    pub fn verify(&self) -> Result<(), TlsError> {
-        self.loaded().as_caller.clone()
+    pub fn verify_new(paths: &[PathBuf; 3], certificate: &str, key: &str) -> Result<(), TlsError> {
+        let ca = pem::read(&paths[0]).map_err(at(&paths[0]))?;
+        Loaded::parse(paths, [ca, certificate.into(), key.into()])?.as_caller
     }
 
     /// Checks that the certificate is this node's.

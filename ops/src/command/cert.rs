@@ -136,7 +136,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 false => Subject::User(&name),
             };
             if flags.dry_run {
-                authority.check_issue(subject, valid_for)?;
+                authority.sign(subject, valid_for)?;
                 return print_steps(global, &[writing(&files[0])?, writing(&files[1])?]);
             }
             let old = certificates::read(&path);

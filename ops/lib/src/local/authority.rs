@@ -102,12 +102,6 @@ impl Authority<'_> {
         Ok(())
     }
 
-    /// Fails as [`issue`](Self::issue) would.
-    pub fn check_issue(&self, subject: Subject<'_>, lifetime: Duration) -> Result<(), Failure> {
-        let staged = self.sign(subject, lifetime)?;
-        (staged.iter()).try_for_each(|it| fs::remove_file(it).map_err(|why| file_failure(it, why)))
-    }
-
     /// Creates the CA, and a gossip key unless there is one.
     pub fn create(&self, lifetime: Duration) -> Result<(), Failure> {
         self.check_is_new()?;
@@ -149,15 +143,20 @@ impl Authority<'_> {
 
     /// Writes `NAME.crt` and `NAME.key`, replacing earlier ones.
     pub fn issue(&self, subject: Subject<'_>, lifetime: Duration) -> Result<PathBuf, Failure> {
-        let staged = self.sign(subject, lifetime)?;
-        let path = staged[1].with_extension("");
+        let (path, certificate, key) = self.sign(subject, lifetime)?;
+        let key = stage(&path.with_extension("key"), &key, true)?;
+        let staged = [key, stage(&path, &certificate, false)?];
         self.record(&[&path, &staged[1]])?;
         staged.iter().try_for_each(|it| publish(it))?;
         Ok(path)
     }
 
-    /// Stages a key and its certificate.
-    fn sign(&self, subject: Subject<'_>, lifetime: Duration) -> Result<[PathBuf; 2], Failure> {
+    /// Makes and checks a certificate in memory. Returns its path, its text and its key.
+    pub fn sign(
+        &self,
+        subject: Subject<'_>,
+        lifetime: Duration,
+    ) -> Result<(PathBuf, String, String), Failure> {
         let issuer = self.issuer()?;
         let (name, hosts) = match subject {
             Subject::Node(name, hosts) => (name, Some(hosts)),
@@ -188,20 +187,15 @@ impl Authority<'_> {
         }
         let key = KeyPair::generate().map_err(internal)?;
         let certificate = params.signed_by(&key, &issuer).map_err(internal)?;
-        let staged = [
-            stage(&key_path, &key.serialize_pem(), true)?,
-            stage(&path, &certificate.pem(), false)?,
-        ];
+        let (certificate, key) = (certificate.pem(), key.serialize_pem());
+        let paths = [self.0.join(CA_FILE), path.clone(), key_path];
         // A key that is not the CA's must not replace a working certificate.
-        let checked =
-            Tls::load(self.0.join(CA_FILE), &staged[1], &staged[0]).and_then(|it| it.verify());
-        if let Err(error) = checked {
-            staged.iter().for_each(|it| drop(fs::remove_file(it)));
+        if let Err(error) = Tls::verify_new(&paths, &certificate, &key) {
             return Err(refusal::refused(error).fix(format!(
                 "check that {CA_KEY_FILE} belongs to the first certificate in {CA_FILE}"
             )));
         }
-        Ok(staged)
+        Ok((path, certificate, key))
     }
 
     /// Adds the certificates in these files to [`ISSUED_FILE`], unless it has them.
