@@ -65,6 +65,12 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 found = survey(&client).await;
             }
             let leader = check_target(&found, &log, &node)?;
+            if (found.nodes.iter())
+                .any(|it| it.name == node && it.unfit.contains_key("lead_tiered"))
+            {
+                let warning = format!("{node} cannot use the archive, and gives tiered logs away");
+                plan.warnings.push(warning);
+            }
             plan.summary = format!("make {node} the leader of {log}");
             plan.steps = Vec::from_iter(
                 (leader != node)
