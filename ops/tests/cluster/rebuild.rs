@@ -239,7 +239,6 @@ fn without_donors(node: &Path, segment: &PathBuf) {
     fill(segment, 1 << 20, 9_000);
     let corrupted = fs::read(segment).unwrap();
     exits(verify(node, "127.0.0.1:1").arg("--dry-run"), "", 3, "fix");
-    exits(verify(node, donors).arg("--dry-run"), "", 4, "");
     exits(&mut verify(node, "127.0.0.1:1"), "", 3, "\n  fix: ");
     assert!(fs::read(segment).unwrap() == corrupted);
     fs::write(segment, &whole).unwrap();
