@@ -231,7 +231,7 @@ fn cleaned_records_outlast_a_recovery_that_finds_a_trim_without_its_manifest() {
     fleet.change(&format!("log alter c {EAGER}"));
     await_run(&fleet);
     // This pauses the cleaner. The trim stands for a run that this replica's kept log has missed.
-    fleet.run("lease acquire kafka/backup --holder h --ttl 10s");
+    fleet.run("lease acquire kafka/backup --holder h --ttl 1h");
     write(&fleet, &mut table, (3..5).map(|it| (it, Some("new"))));
     let mut wire = Wire::greet(&fleet.addresses["n1"]);
     wire.send(&TrimRequest {
@@ -243,6 +243,8 @@ fn cleaned_records_outlast_a_recovery_that_finds_a_trim_without_its_manifest() {
     fleet.kill("n1");
     fleet.run("recover n1 --yes");
     fleet.serve("n1", "");
+    // The recovery may have lost the lease.
+    fleet.succeeds("lease release kafka/backup --holder h --timeout 60s");
     assert_eq!(offsets(&fleet, ""), [0, 1, 4]);
 }
 
