@@ -385,6 +385,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
             ADMINS,
         ),
         (json!({"replace_dead": [1]}), "node"),
+        (json!({"retarget": [1]}), "node"),
         (json!({"heal": [1]}), "node"),
         (json!({"several": []}), ADMINS),
         (json!({"move_replica": ["a", 1, 2]}), ADMINS),
