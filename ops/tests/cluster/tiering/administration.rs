@@ -1,6 +1,7 @@
 //! An archive that is moved, lost or unmounted, and copies of its cluster.
 
 use std::fs::{create_dir, remove_dir_all};
+use std::os::unix::fs::FileExt;
 
 use super::*;
 
@@ -257,7 +258,10 @@ fn the_records_of_a_corrupt_object_stay_on_the_disks() {
             .find(|it| !it.contains('#'))
     };
     eventually("an object is uploaded", || first().is_some());
-    archive.change(&first().unwrap(), &|bytes| bytes[5 << 20] ^= 1);
+    // In place, because the node uploads again if its first look finds the object short.
+    let path = archive.join(first().unwrap());
+    let file = std::fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(b"damage", 5 << 20).unwrap();
     fleet.change(&format!("log alter a {TIERED}"));
     fleet.await_alarm("archive damaged");
     assert!(fleet.run("read a") == lines);
