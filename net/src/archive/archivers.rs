@@ -138,7 +138,8 @@ impl Uploader {
             let (log, start) = (Arc::clone(&tier.log), tier.start());
             let topology = host.service.topology();
             let archive = (topology.archive.as_ref()).filter(|_| topology.level >= Level::V5);
-            let claim = archive.and_then(|it| Some(it.claims.last()?.number));
+            let own = host.service.claim_number.get();
+            let claim = archive.and_then(|it| Some(it.claims.last()?.number.max(own)));
             let new = Description { log, start, claim };
             result = host.describe(&new).await.map_err(Error::Request);
             self.is_provisional = tier.permit.end < u64::MAX || result.is_err();

@@ -170,6 +170,7 @@ impl Service {
         folder.put_claim(claim).await?;
         *unwritten = None;
         self.claimed.set(Some(folder.id));
+        self.claim_number.set(claim.number);
         // Uploads do not depend on the right to delete.
         let older = older.into_iter().chain([seen]).filter(|it| *it < claim);
         let _ = folder

@@ -95,6 +95,8 @@ struct Service {
     opening: tokio::sync::Mutex<()>,
     /// The id of the archive to which this process has written a claim.
     claimed: Cell<Option<u64>>,
+    /// The number of that claim. The topology may not have it yet.
+    claim_number: Cell<u64>,
     /// The deletions that wait, until the catalog has them.
     held: RefCell<BTreeMap<GroupId, Held>>,
     /// The nodes that have not confirmed the last object that they were asked for.
@@ -116,6 +118,7 @@ pub(crate) async fn run(
         opening: <_>::default(),
         salvages: <_>::default(),
         claimed: Cell::default(),
+        claim_number: Cell::default(),
         held: RefCell::default(),
         unhelpful: RefCell::default(),
         cache: RefCell::default(),
