@@ -55,8 +55,10 @@ pub(crate) fn point(link: &Path, target: &Path) {
     std::fs::rename(new, link).unwrap();
 }
 
+/// `cp` fails if a running node deletes a file meanwhile, so it is repeated.
 pub(crate) fn copy(from: &Path, to: &Path) {
-    succeed(command("cp", "-a").arg(from).arg(to), "");
+    let run = || command("cp", "-aT").args([from, to]).status().unwrap();
+    eventually("the folder is copied", || run().success());
 }
 
 /// Puts a snapshot's contents back. The directory keeps its inode, as on a cloned machine.
