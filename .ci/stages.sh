@@ -38,7 +38,11 @@ print_failure() {
     local log=$results/$1.log
     printf '\n==== %s failed\n' "$1"
     grep -a '^== ' "$log" | tail -n 1 | cut -c -200 || true
-    grep -a -E -m 3 -A 2 'panicked at|still runs after|^error|^starting at seed' "$log" | cut -c -300 || true
+    # Tests that pass also print errors, so those come last.
+    {
+        grep -a -E -m 3 -A 2 "^thread .* panicked at|still runs after|^starting at seed" "$log" ||
+            grep -a -m 3 -A 2 '^error' "$log"
+    } | cut -c -300 || true
 }
 
 # Takes the script's name and the stages. Fails if one of them has not passed.
