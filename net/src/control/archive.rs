@@ -225,8 +225,11 @@ impl Control {
                 (pause, due) = (PROBE_PAUSE_MAX.min(2 * pause), Instant::now() + pause);
             }
             let own = self.catalog().topology().nodes.get(&node).cloned();
-            if let Some(own) = own.filter(|it| it.address != address && topology.level >= Level::V5)
-            {
+            // Only `member set-address` keeps the home. A flag or a file may give a clone its address.
+            let keeps_home = topology.level >= Level::V5
+                && self.catalog().has_set_address(node)
+                && !self.setup.addresses.flags.contains_key(&node);
+            if let Some(own) = own.filter(|it| keeps_home && it.address != address) {
                 let (from, to) = (home, self.home_at(&own.address).await);
                 let action = Action::MoveHome { node, from, to };
                 if self.propose(clock::random_u64(), action).await.is_ok() {

@@ -177,6 +177,13 @@ fn after_a_start_only_new_objects_are_deleted_until_the_grace_period_ends() {
     fleet.run("cluster set --archive-grace 1s");
     eventually("the new start is stored", starts_at_3);
     eventually("the others go", || objects(&archive, ".").is_empty());
+
+    // A cloned machine gets its address from a flag.
+    let address = unused_address();
+    fleet.kill("n1");
+    fleet.addresses.insert("n1".into(), address.clone());
+    fleet.serve("n1", &format!("--voters n1={address}"));
+    fleet.await_alarm("may be a copy");
 }
 
 #[test]
