@@ -136,7 +136,8 @@ pub struct Topology {
     /// committed. This and the next are stored from [`Level::V4`] on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub identity: u64,
-    /// The latest revision that may have taken a right away.
+    /// The latest revision that may have taken a right away. From [`Level::V5`] on, that includes the nodes' right
+    /// to delete records by a log's retention or compaction.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access_revision: u64,
 }

@@ -6,7 +6,7 @@ use super::entry::{Alterations, NewLog, NewLogs, Roster};
 use super::{Catalog, Edit, Member, MoveRate, Outcome, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
 use crate::limits::SHARD_COUNT_MAX;
-use crate::topology::{CATALOG, Compaction, Log, Node, replication_factor};
+use crate::topology::{CATALOG, Compaction, Level, Log, Node, replication_factor};
 
 impl Catalog {
     pub(super) fn edit(
@@ -169,6 +169,10 @@ impl Catalog {
             Some(moves) => self.start(time, summary, *moves)?,
             None => Outcome::Done,
         };
+        let decides_deletion = !changes.retention.is_empty() || changes.compaction.is_some();
+        if decides_deletion && self.topology.level >= Level::V5 {
+            self.topology.access_revision = self.topology.revision + 1;
+        }
         for (group, count) in changes.wanted {
             self.set_wanted_count(group, count);
             self.alter(group, |log| {

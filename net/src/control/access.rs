@@ -3,14 +3,18 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ringwood_core::catalog::call::Local;
+use ringwood_core::catalog::era_of;
 use ringwood_core::id::NodeId;
+use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use super::{Control, RETRY_PAUSE};
+use crate::clock;
 use crate::security::freshness::Freshness;
 
 /// How long users wait for a starting node to reach the catalog. It then serves them from its stored copy.
@@ -54,7 +58,7 @@ impl Control {
     }
 
     /// Gets each revocation that a peer has announced: from the catalog's log, or else from any node.
-    pub(super) async fn fetch_revocations(&self) {
+    pub(super) async fn fetch_revocations(self: &Rc<Self>) {
         let freshness = self.setup.security.freshness();
         loop {
             freshness.until(Freshness::is_behind).await;
@@ -70,8 +74,20 @@ impl Control {
                 () = follow => {
                     freshness.on_enforced(needed);
                     self.setup.shards.update_access();
+                    spawn_local(Rc::clone(self).raise_revision(needed));
                 }
             }
+        }
+    }
+
+    /// Retention and compaction wait for a lost revision, so other entries must take its place.
+    async fn raise_revision(self: Rc<Self>, needed: u64) {
+        while self.revision() < needed
+            && era_of(needed) == self.catalog().era()
+            && let Some(action) = self.announcement(true)
+        {
+            let _ = self.propose(clock::random_u64(), action).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 

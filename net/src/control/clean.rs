@@ -14,6 +14,7 @@ use futures_util::future::join_all;
 use ringwood_core::clocks::Dates;
 use ringwood_core::compaction::{Cleaner, Error, Host, Logs, Policy};
 use ringwood_core::id::{GroupId, Nanos, NodeId};
+use ringwood_core::topology::Log;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Control, Shared, TIMEOUT};
@@ -21,6 +22,7 @@ use crate::client::{Cause, Client, ClientBuilder, FetchError, loopback};
 use crate::clock;
 use crate::disk::disk_space;
 use crate::notices::Notices;
+use crate::security::Security;
 use crate::threading::{TaskThread, lock};
 
 /// The pause between two looks at a log, or [`PAUSE_PER_LOG`] for each log if that is longer.
@@ -63,6 +65,7 @@ struct Cleaners {
     builder: ClientBuilder,
     dir: PathBuf,
     notices: Notices,
+    security: Security,
 }
 
 struct Turn {
@@ -97,6 +100,7 @@ impl Control {
                 builder: loopback::own_client(self.setup.listening, &self.setup.security),
                 dir: self.setup.dir.clone(),
                 notices: self.setup.notices.clone(),
+                security: self.setup.security.clone(),
             };
             match TaskThread::start("cleaner", || cleaners.run()) {
                 Ok(_running) => std::future::pending().await,
@@ -152,7 +156,7 @@ impl Cleaners {
             turns.retain(|group, _| led.contains(group));
             (lock(&self.shared.compaction).failing).retain(|it| turns.contains_key(it));
             for group in led.into_iter().take_while(|_| self.shared.may_clean()) {
-                let log = self.shared.published.borrow().logs.get(&group).cloned();
+                let log = self.current_log(group);
                 let Some(log) = log.filter(|it| it.kept.is_some() && it.restoring.is_none()) else {
                     continue;
                 };
@@ -203,9 +207,16 @@ impl Cleaners {
         }
     }
 
-    /// Ends once this node does not lead the log, or the log has another policy.
+    /// `None` also while the node lacks a revision that may have changed the log's settings.
+    fn current_log(&self, group: GroupId) -> Option<Arc<Log>> {
+        let needed = self.security.freshness().state().access_revision;
+        let topology = self.shared.published.borrow();
+        (topology.logs.get(&group).cloned()).filter(|_| topology.revision >= needed)
+    }
+
+    /// Ends once this node does not lead the log, or the log may have another policy.
     async fn await_change(&self, group: GroupId, policy: Policy) {
-        let current = || (self.shared.published.borrow().logs.get(&group)).map(|it| Policy::of(it));
+        let current = || self.current_log(group).map(|it| Policy::of(&it));
         loop {
             sleep(CANCEL_PAUSE).await;
             if current() != Some(policy) || !self.shared.leaderships.leads(group) {

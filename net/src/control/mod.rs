@@ -97,6 +97,8 @@ pub(crate) type ListenerCall = (Value, oneshot::Sender<Value>);
 pub(crate) struct Shared {
     /// The latest topology that the shards were given.
     pub(crate) published: watch::Sender<Arc<Topology>>,
+    /// The same, or a newer one that the node is slow or unable to store.
+    pub(crate) latest: watch::Sender<Arc<Topology>>,
     pub(crate) racks: watch::Sender<BTreeMap<NodeId, String>>,
     /// See [`Catalog::rack_risks`].
     pub(crate) rack_risks: Mutex<Arc<Vec<(String, String)>>>,
@@ -189,8 +191,10 @@ impl ControlThread {
             .thread_name(&name)
             .build()?;
         let (stop, stopped) = oneshot::channel();
+        let topology = Arc::new(setup.addresses.apply(&catalog));
         let shared = Arc::new(Shared {
-            published: watch::Sender::new(Arc::new(setup.addresses.apply(&catalog))),
+            published: watch::Sender::new(Arc::clone(&topology)),
+            latest: watch::Sender::new(topology),
             racks: watch::Sender::new(catalog.racks()),
             rack_risks: Mutex::new(catalog.rack_risks().into()),
             repair_count: AtomicU64::new(0),
@@ -339,6 +343,7 @@ impl Control {
                 self.compare(),
                 self.fetch_revocations(),
                 self.report(),
+                self.share_unstored(),
                 self.announce(),
                 self.lead(),
                 self.archive(),

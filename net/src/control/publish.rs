@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringwood_core::catalog::{Action, in_sync_warning};
 use ringwood_core::id::ShardId;
@@ -19,6 +20,8 @@ use crate::shards::Shards;
 const WARNING_COUNT_MAX: usize = 16;
 /// Reports in one entry, which must fit in a record.
 const SETTLED_COUNT_MAX: usize = 4096;
+/// How long the node's ports wait for a topology to be stored.
+const STORE_WAIT: Duration = Duration::from_millis(300);
 
 impl Control {
     /// Logs each topic setting that is not honoured, at the start and when that changes.
@@ -76,7 +79,10 @@ impl Control {
             };
             match self.on_disk(store).await {
                 Ok(topology) => {
-                    self.shared.published.send_replace(topology);
+                    self.shared.published.send_replace(Arc::clone(&topology));
+                    if topology.revision >= self.shared.latest.borrow().revision {
+                        self.shared.latest.send_replace(topology);
+                    }
                     self.publish_error.take();
                     self.notify();
                 }
@@ -87,6 +93,20 @@ impl Control {
                     }
                     sleep(TIMEOUT).await;
                 }
+            }
+        }
+    }
+
+    /// Keeps a hung or failing disk from hiding changes from the Kafka listener, which can use other nodes' replicas.
+    pub(super) async fn share_unstored(&self) {
+        let shared = || self.shared.latest.borrow().revision;
+        loop {
+            self.until(|| self.revision() > shared()).await;
+            let revision = self.revision();
+            sleep(STORE_WAIT).await;
+            if shared() < revision {
+                let topology = self.setup.addresses.apply(&self.catalog());
+                self.shared.latest.send_replace(Arc::new(topology));
             }
         }
     }
@@ -145,22 +165,25 @@ impl Control {
     /// Tells the catalog if this node was started with another address or rack.
     pub(super) async fn announce(&self) {
         self.until(|| self.catalog().topology().has_catalog()).await;
-        while let Some(action) = self.announcement()
+        while let Some(action) = self.announcement(false)
             && self.propose(clock::random_u64(), action).await.is_err()
         {
             sleep(RETRY_PAUSE).await;
         }
     }
 
-    fn announcement(&self) -> Option<Action> {
+    /// With `is_forced`, also if it has no effect but to raise the revision.
+    pub(super) fn announcement(&self, is_forced: bool) -> Option<Action> {
         let (catalog, node) = (self.catalog(), self.me());
         let address = self.published().nodes.get(&node)?.address.clone();
         let has_moved = !catalog.has_set_address(node)
             && catalog.topology().nodes.get(&node)?.address != address;
-        (has_moved || catalog.rack_of(node) != self.setup.rack).then(|| Action::Announce {
-            node,
-            address,
-            rack: self.setup.rack.clone(),
+        (is_forced || has_moved || catalog.rack_of(node) != self.setup.rack).then(|| {
+            Action::Announce {
+                node,
+                address,
+                rack: self.setup.rack.clone(),
+            }
         })
     }
 }

@@ -222,8 +222,12 @@ impl Control {
                     actor: Some(actor),
                     authorise: &authorise,
                 };
+                let before = self.revision();
                 let mut accepted = self.change(&author, id, guard, &change, if_version).await?;
-                if change.is_about_access() {
+                let changes_limits =
+                    matches!(change, Change::AlterLogs(..) | Change::AlterTopic(..))
+                        && self.catalog().topology().access_revision > before;
+                if change.is_about_access() || changes_limits {
                     accepted.unconfirmed = self.confirm_access().await;
                 } else {
                     self.propagate().await;

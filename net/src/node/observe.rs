@@ -128,11 +128,11 @@ impl Node {
         &self.dir
     }
 
-    /// The topology that the shards use. Once the node learns of its removal, it is missing from `nodes`.
+    /// The topology that the shards use, or a newer one if the disk delays them. Once the node learns of its removal, it is missing from `nodes`.
     #[doc(hidden)]
     #[must_use]
     pub fn watch_topology(&self) -> watch::Receiver<Arc<Topology>> {
-        self.control.shared.published.subscribe()
+        self.control.shared.latest.subscribe()
     }
 
     /// The clocks of its peers.

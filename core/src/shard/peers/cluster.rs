@@ -5,7 +5,7 @@
 //!
 //! **Access revision.** A shard announces a new one on every connection before any later record, and stores
 //! it before any later journal write. A node that holds a record therefore knows how recent its grants must
-//! be before it gives that record to a user, also after a crash.
+//! be before it gives that record to a user, also after a crash. Retention waits for that revision too.
 
 use std::collections::{BTreeMap, BTreeSet};
 

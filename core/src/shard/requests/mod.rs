@@ -28,6 +28,7 @@ use super::reader::{FetchRequest, Reader, ReaderState};
 use super::replicas::{Group, Replicas, ReplicasState};
 use super::storage::{Storage, StorageState};
 use crate::bugs::{self, Bug};
+use crate::fitness::FAULT_AFTER;
 use crate::id::Offset;
 use crate::id::{ConnectionId, GroupId, Index, Nanos, NodeId, Term};
 pub use cold::{ColdRead, ColdResult};
@@ -85,6 +86,8 @@ pub(super) struct RequestsState {
     pub(super) votes: Votes,
     /// When retention is next checked.
     retention_at: Nanos,
+    /// The access revision that the topology lacks, and since when. Retention waits for it.
+    outdated: Option<(u64, Nanos)>,
     /// When idle producers are next evicted.
     sweep_at: Nanos,
     /// Appends refused because the journal was full.
@@ -103,6 +106,13 @@ impl RequestsState {
         if let Some(mut log) = self.logs.remove(slot) {
             self.throttle.forget(slot, &mut log.delayed, None);
         }
+    }
+
+    pub(super) fn outdated_alarm(&self, now: Nanos) -> Option<String> {
+        let (revision, since) = self.outdated?;
+        (now.since(since) >= FAULT_AFTER).then(|| {
+            format!("outdated settings: retention and compaction wait until this node has stored catalog revision {revision}; see its log")
+        })
     }
 
     pub(super) fn stop(&mut self) {

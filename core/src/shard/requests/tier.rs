@@ -136,7 +136,9 @@ impl Requests<'_> {
             return;
         };
         let is_current = |it: &(u64, Retention, u64, u64)| {
-            it.0 == origin && [Some(<_>::default()), group.log().retention].contains(&Some(it.1))
+            it.0 == origin
+                && self.requests.outdated.is_none()
+                && [Some(<_>::default()), group.log().retention].contains(&Some(it.1))
         };
         let (_, _, expired, position) = work.expired.take().filter(is_current).unwrap_or_default();
         let new = Archived {

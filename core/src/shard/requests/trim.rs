@@ -185,13 +185,16 @@ impl Requests<'_> {
     }
 
     /// Applies retention, if the check is due. It then returns the old records of the logs that peers lead.
-    pub(crate) fn maybe_retain(&mut self) -> Option<BTreeMap<NodeId, Vec<Aged>>> {
+    /// The limits in a topology below the revision `needed` may have been lifted, so they delete nothing.
+    pub(crate) fn maybe_retain(&mut self, needed: u64) -> Option<BTreeMap<NodeId, Vec<Aged>>> {
+        let (now, revision) = (self.cx.now, self.cx.topology.revision);
+        let earlier = self.requests.outdated.filter(|it| revision < it.0);
+        self.requests.outdated = earlier.or((revision < needed).then_some((needed, now)));
         while let Some(group) = self.requests.committed_tiers.pop() {
             if let Some(slot) = self.replicas.active_slot(group) {
                 self.advance_tier(slot);
             }
         }
-        let now = self.cx.now;
         if now < self.requests.retention_at {
             return None;
         }
@@ -212,7 +215,7 @@ impl Requests<'_> {
             let total = log
                 .retention
                 .or(own.copied())
-                .filter(|_| log.restoring.is_none());
+                .filter(|_| log.restoring.is_none() && revision >= needed);
             let start = total.map_or(Offset(0), |it| self.retained_from(slot, it, false));
             if tiering.has_been_on() {
                 let local_start = tiering.local().map(|it| self.retained_from(slot, it, true));

@@ -3,7 +3,7 @@
 use ringwood_core::frame::v2::ClusterState;
 use ringwood_core::id::GroupId;
 use ringwood_core::shard::{Effect, Event, Shape};
-use ringwood_core::topology::Level;
+use ringwood_core::topology::{Level, Retention};
 
 use crate::support::Cluster;
 
@@ -85,5 +85,22 @@ fn a_node_of_another_cluster_gets_no_record_and_announces_nothing() {
         assert_eq!(size(&cluster), before);
         let state = cluster.nodes[leader].query().cluster_state();
         assert_eq!((state.identity, state.access_revision), (7, 0));
+    }
+}
+
+#[test]
+fn retention_waits_for_a_revision_that_a_peer_has_announced() {
+    let (mut cluster, log, _, follower) = start(0);
+    let (bytes, seconds) = (None, Some(1));
+    cluster.alter(log, |it, _| {
+        it.retention = Some(Retention { bytes, seconds })
+    });
+    tell(&mut cluster, follower, 0, 99);
+    for first_offset in [0, 1] {
+        cluster.run(4_100);
+        let leader = cluster.leader(log);
+        cluster.send_fetch(leader, log, 0, 0);
+        assert_eq!(cluster.fetch_reply().0.first_offset, first_offset);
+        cluster.publish(|it| it.revision += 99);
     }
 }

@@ -323,7 +323,7 @@ impl Flags {
             false => client.apply(&change).await,
         };
         let accepted = accepted.map_err(catalog_failure)?;
-        warn_of_unconfirmed(&accepted.unconfirmed);
+        warn_of_unconfirmed(&accepted.unconfirmed, change.is_about_access());
         let operation = accepted.operation;
         if let Some(id) = operation.filter(|_| plan.logs_moved > 0) {
             if !self.wait {
@@ -357,10 +357,14 @@ impl Flags {
     }
 }
 
-fn warn_of_unconfirmed(nodes: &[String]) {
+fn warn_of_unconfirmed(nodes: &[String], is_about_access: bool) {
+    let risk = match is_about_access {
+        true => "has stored the change, it can serve its older records under the old rights",
+        false => "hears of the change, the logs that it leads keep their old settings",
+    };
     if !nodes.is_empty() {
         output::message(format!(
-            "warning: not confirmed by {}; until such a node has stored the change, it can serve its older records under the old rights",
+            "warning: not confirmed by {}; until such a node {risk}",
             nodes.join(", ")
         ));
     }

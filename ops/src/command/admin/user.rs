@@ -234,7 +234,7 @@ async fn set_password(
         .apply(&change)
         .await
         .map_err(catalog_failure)?;
-    super::warn_of_unconfirmed(&accepted.unconfirmed);
+    super::warn_of_unconfirmed(&accepted.unconfirmed, true);
     if global.output == Output::Table {
         output::message(format!(
             "{} the password of {user}",

@@ -5,10 +5,11 @@ use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::{DeleteRecordsRequest, ListOffsetsRequest};
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{DeleteRecordsRequest, ListOffsetsRequest, MetadataRequest};
 use kafka_protocol::records::Record;
-use ringwood_testing::eventually;
 use ringwood_testing::kafka::{Raw, batches, encode, fetch, record, records, text};
+use ringwood_testing::{eventually, stderr};
 
 use super::Brokers;
 use super::topics::{alter, settings};
@@ -108,4 +109,35 @@ fn a_compacted_topic_is_fetched_searched_and_trimmed_as_one_log() {
     assert_eq!(described["compaction"]["min_dirty_ratio"], 0.25);
     assert_eq!(alter(raw, "t", "retention.ms", "1000"), 0);
     eventually("all records expire", || offset_at(raw, -2) == 10);
+}
+
+#[test]
+fn a_node_that_cannot_store_the_catalog_keeps_records_and_serves_new_topics() {
+    let brokers = Brokers::start(3, "");
+    let fleet = &brokers.fleet;
+    fleet.run("log create c --compact --max-compaction-lag 1ms --wait");
+    fleet.await_health();
+    let leader = fleet.leader_of("c");
+    let blocker = fleet.dir(&leader).join("catalog");
+    eventually("the file is blocked", || {
+        _ = std::fs::remove_file(&blocker);
+        std::fs::create_dir(&blocker).is_ok()
+    });
+    let warning = stderr(&fleet.output("log alter c --compact=off --timeout 60s"));
+    fleet.feed("append c --key k", "1\n2\n");
+    fleet.feed("append c --key k", "3\n");
+    fleet.run("topic create t --timeout 60s");
+    let topic = MetadataRequestTopic::default().with_name(Some(text("t")));
+    let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+    eventually("the topic is described", || {
+        brokers.connect(&leader).call(9, &request).topics[0]
+            .partitions
+            .len()
+            == 1
+    });
+    fleet.await_alarm("outdated settings");
+    assert_eq!(fleet.run("read c"), "1\n2\n3\n");
+    assert!(warning.contains(&leader), "{warning}");
+    std::fs::remove_dir(&blocker).unwrap();
+    fleet.await_health();
 }
