@@ -86,6 +86,11 @@ pub(super) fn read_span<D: ReadDisk>(
     position: u64,
     bytes: &mut [u8],
 ) -> Result<Found, D::Error> {
+    // A read that starts in the padding would not notice.
+    let is_padding = position >= span.map.position() + span.map.size();
+    if is_padding && disk.size(Name::Shared(span.file))?.is_none() {
+        return Ok(Found::Missing);
+    }
     let mut found = Found::Whole;
     let filled = span.fill(position, bytes, |at, size| {
         let mut source = vec![0; size];

@@ -63,8 +63,10 @@ impl Span {
     ) -> Result<(), E> {
         let within = |at: u64| (at.saturating_sub(position) as usize).min(bytes.len());
         let padding = within(self.map.position() + self.map.size())..within(self.range().end);
+        // If the file is gone, the segment may have other blocks in the place of the padding.
+        self.map.fill(position, bytes, read)?;
         bytes[padding].fill(0);
-        self.map.fill(position, bytes, read)
+        Ok(())
     }
 
     fn decode(rest: &mut &[u8]) -> Option<Self> {
@@ -189,6 +191,13 @@ mod tests {
         assert_eq!((&bytes[..4], &bytes[8..76]), (&b"RWSP"[..], &fields[..]));
         assert_eq!(bytes[..SECTOR_SIZE], bytes[SECTOR_SIZE..]);
         assert_eq!(list().spans[0].range(), 16_384..32_768);
+    }
+
+    #[test]
+    fn a_span_without_its_file_changes_no_byte() {
+        let mut bytes = vec![1; 32_768];
+        assert!(list().spans[0].fill(0, &mut bytes, |_, _| Err(())).is_err());
+        assert!(!bytes.contains(&0));
     }
 
     #[test]
