@@ -159,8 +159,7 @@ impl Catalog {
                     grace.ended = grace.began;
                 }
             }
-            GraceChange::End(period) => grace.ended = period.clamp(grace.ended, grace.began),
-            GraceChange::Age(period, age) => _ = grace.ages.insert(period, age),
+            GraceChange::Age(period, age) => grace.record_age(period, age),
             GraceChange::Hold(logs) => {
                 for (group, held) in logs {
                     // The report of a log's leader can arrive after the log is deleted.

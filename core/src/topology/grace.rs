@@ -54,9 +54,8 @@ pub enum GraceChange {
         after: u64,
         time: u64,
     },
-    /// Ends this period and all earlier ones.
-    End(u64),
-    /// The run with this period has lasted this many seconds.
+    /// The run with this period has lasted this many seconds. Which periods have thereby ended is decided when
+    /// the entry is applied, because its author may know an outdated length.
     Age(u64, u64),
     Hold(Vec<(GroupId, Held)>),
 }
@@ -92,16 +91,31 @@ impl Grace {
     #[must_use]
     pub fn due(&self, age: u64) -> Option<GraceChange> {
         self.waiting()?;
+        let known = self.known_age();
+        let has_grown = age >= known + (known / 4).clamp(1, AGE_STEP_MAX);
+        let is_due = has_grown && !self.logs.is_empty() || self.ended_at(age) > self.ended;
+        is_due.then_some(GraceChange::Age(self.began, age))
+    }
+
+    fn known_age(&self) -> u64 {
+        self.ages.get(&self.began).copied().unwrap_or(0)
+    }
+
+    /// The last period that has ended at this age of the run.
+    fn ended_at(&self, age: u64) -> u64 {
         let (earlier, mut sum) = (self.ages.range(..self.began).rev(), 0);
         for (period, age) in [(&self.began, &age)].into_iter().chain(earlier) {
             sum += age;
             if sum >= self.seconds() {
-                return Some(GraceChange::End(*period));
+                return self.ended.max(*period);
             }
         }
-        let known = self.ages.get(&self.began).copied().unwrap_or(0);
-        let is_due = age >= known + (known / 4).clamp(1, AGE_STEP_MAX);
-        (is_due && !self.logs.is_empty()).then_some(GraceChange::Age(self.began, age))
+        self.ended
+    }
+
+    pub(crate) fn record_age(&mut self, period: u64, age: u64) {
+        self.ages.insert(period, age);
+        self.ended = self.ended_at(self.known_age());
     }
 
     #[must_use]

@@ -57,10 +57,27 @@ fn each_start_delays_new_deletions_and_none_that_wait_already() {
         assert_eq!(change(begin.clone()), change(begin));
         let held = Held { bytes: 1, end: day };
         let mut grace = change(GraceChange::Hold(vec![(GroupId(1), held)]));
-        assert_eq!(grace.due(3 * DAY), Some(GraceChange::End(time)));
         while let Some(next) = grace.due(DAY) {
             grace = change(next);
         }
         assert_eq!(grace.permit(GroupId(1)).end, day.saturating_sub(2));
+    }
+}
+
+#[test]
+fn a_leader_that_missed_a_longer_grace_period_cannot_end_it() {
+    let (cluster, seen) = (&mut Cluster::new(3, 1), Claim::default());
+    let grace = |it: &Cluster| it.state().require_archive().unwrap().grace.clone();
+    cluster.change(Change::SetArchive("/a".into(), 1)).unwrap();
+    cluster.commit(Action::ClaimArchive { seen }).unwrap();
+    let begin = GraceChange::Begin { after: 0, time: 9 };
+    cluster.commit(Action::Grace(begin)).unwrap();
+    cluster.change(Change::ArchiveGrace(15)).unwrap();
+    let outdated = grace(cluster);
+    cluster.change(Change::ArchiveGrace(600)).unwrap();
+    for (age, end) in [(15, 0), (599, 0), (600, u64::MAX)] {
+        let change = outdated.due(age).unwrap();
+        cluster.commit(Action::Grace(change)).unwrap();
+        assert_eq!(grace(cluster).permit(GroupId(1)).end, end, "{age}");
     }
 }
