@@ -19,7 +19,8 @@ impl Control {
     pub(super) async fn log_sizes(&self) -> BTreeMap<String, LogSize> {
         self.recent_vitals().await;
         let (nodes, _) = self.alive_and_suspect();
-        let topology = self.published();
+        // The stored topology may be older, and give a recreated log's name to the deleted log.
+        let topology = self.catalog().topology().clone();
         let logs = topology.logs.range(GroupId(1)..);
         let mut awaited =
             BTreeSet::from_iter(logs.filter(|(_, log)| !log.is_kept()).map(|(id, _)| *id));

@@ -135,6 +135,11 @@ fn a_node_that_cannot_store_the_catalog_keeps_records_and_serves_new_topics() {
             .len()
             == 1
     });
+    let list = format!("log list --endpoints {}", fleet.addresses[&leader]);
+    eventually("its size is known", || {
+        let sizes = fleet.column(&list, "logs", "size_bytes");
+        !sizes.iter().any(|it| it.is_null())
+    });
     fleet.await_alarm("outdated settings");
     assert_eq!(fleet.run("read c"), "1\n2\n3\n");
     assert!(warning.contains(&leader), "{warning}");
