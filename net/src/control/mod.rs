@@ -158,6 +158,8 @@ struct Control {
     stuck: Cell<Option<FollowError>>,
     /// Why the latest topology is not in use.
     publish_error: RefCell<Option<String>>,
+    /// Since when the node has been trying to store a topology.
+    storing_since: Cell<Option<Instant>>,
     /// Requests that wait for the result of their entry.
     waiters: RefCell<Waiters>,
     stamps: RefCell<Stamps>,
@@ -263,6 +265,7 @@ impl Control {
             followed_at: Cell::new(Instant::now()),
             stuck: Cell::default(),
             publish_error: RefCell::default(),
+            storing_since: Cell::default(),
             waiters: RefCell::default(),
             stamps: RefCell::default(),
             disks: Default::default(),

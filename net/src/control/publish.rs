@@ -5,11 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringwood_core::catalog::call::CallError;
 use ringwood_core::catalog::{Action, in_sync_warning};
 use ringwood_core::id::ShardId;
 use ringwood_core::shard::observe::INFO_LABEL;
 use ringwood_core::topology::{CATALOG, Topology};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::clock;
@@ -77,6 +78,7 @@ impl Control {
                     .map_err(|it| it.to_string())?;
                 Ok(topology)
             };
+            (self.storing_since).update(|it| it.or(Some(Instant::now())));
             match self.on_disk(store).await {
                 Ok(topology) => {
                     self.shared.published.send_replace(Arc::clone(&topology));
@@ -84,6 +86,7 @@ impl Control {
                         self.shared.latest.send_replace(topology);
                     }
                     self.publish_error.take();
+                    self.storing_since.take();
                     self.notify();
                 }
                 Err(error) => {
@@ -109,6 +112,21 @@ impl Control {
                 self.shared.latest.send_replace(Arc::new(topology));
             }
         }
+    }
+
+    /// Waits until the shards use this revision. If the disk is already overdue, this fails as soon as the Kafka
+    /// listener has the revision, so that the node does not delay every further change.
+    pub(super) async fn await_applied(&self, revision: u64) -> Result<(), CallError> {
+        let is_applied = || self.applied_revision() >= revision;
+        let is_overdue = (self.storing_since.get()).is_some_and(|it| it.elapsed() >= TIMEOUT);
+        if !is_overdue {
+            return self.within(self.until(is_applied)).await;
+        }
+        let mut latest = self.shared.latest.subscribe();
+        let shared = latest.wait_for(|it| it.revision >= revision);
+        drop(self.within(shared).await?);
+        let overdue = || CallError::Unavailable("the node cannot store the catalog".into());
+        is_applied().then_some(()).ok_or_else(overdue)
     }
 
     /// Runs blocking work on another thread, with the directory locked.

@@ -316,10 +316,7 @@ impl Control {
                         .then(|| self.revision()),
                 ));
             }
-            Local::AwaitRevision(revision) => {
-                self.within(self.until(|| self.applied_revision() >= revision))
-                    .await?
-            }
+            Local::AwaitRevision(revision) => self.await_applied(revision).await?,
             Local::EnableCatalog => {
                 self.follower.borrow_mut().enable();
                 self.notify();
