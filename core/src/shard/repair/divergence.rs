@@ -12,6 +12,7 @@
 use std::fmt::Write as _;
 
 use super::Repair;
+use super::unread::Priority;
 use crate::frame::Lane;
 use crate::frame::peer::{ArchivedBlockSums, BlockSum, BlockSums};
 use crate::id::{GroupId, Index, Nanos, NodeId};
@@ -66,7 +67,6 @@ pub(crate) struct Agreement {
     /// Some peer's announcement waits for a commit here.
     has_deferred: bool,
     poll: Option<Poll>,
-    is_reading: bool,
     /// There is work at the end of the turn.
     is_due: bool,
 }
@@ -240,21 +240,31 @@ impl Repair<'_> {
             return;
         }
         if let Some(own) = group.sum_at(report.index) {
+            self.repair.unread.cancel_routine(slot, report.from);
             self.compare(slot, report, own);
             return;
         }
-        // One read at a time, and none for trimmed blocks.
-        let is_over = self.repair.agreements[slot].is_reading || self.reader.is_busy();
-        if is_over || report.index < self.replicas.groups[slot].first_kept() {
-            return;
-        }
-        self.repair.agreements[slot].is_reading = true;
-        let job = Job::new(&self.cx.shape, Want::Index(report.index), report.index, 1);
-        if let Some(result) = self
-            .reader()
-            .read_blocks(slot, Purpose::Compare(report), job)
-        {
-            self.on_compare_read(slot, report, &result);
+        let agreement = &self.repair.agreements[slot];
+        let is_disputed = agreement.poll.is_some() || agreement.differs(report.from);
+        let priority = match report.is_asked || is_disputed {
+            true => Priority::Urgent,
+            false => Priority::Routine,
+        };
+        self.repair.unread.push(priority, slot, report);
+    }
+
+    fn read_for_comparison(&mut self) {
+        while let Some((slot, report)) = self.repair.unread.take(self.cx.now) {
+            // Peers repeat their reports, so a busy shard may drop them.
+            if self.reader.is_busy() || report.index < self.replicas.groups[slot].first_kept() {
+                continue;
+            }
+            self.repair.unread.on_read_started();
+            let job = Job::new(&self.cx.shape, Want::Index(report.index), report.index, 1);
+            let purpose = Purpose::Compare(report);
+            if let Some(result) = self.reader().read_blocks(slot, purpose, job) {
+                self.on_compare_read(slot, report, &result);
+            }
         }
     }
 
@@ -265,7 +275,7 @@ impl Repair<'_> {
         result: &ReadResult,
     ) {
         self.replicas.groups.wake(slot);
-        self.repair.agreements[slot].is_reading = false;
+        self.repair.unread.on_read_ended(self.cx.now);
         let ReadResult::Found(found) = result else {
             return;
         };
@@ -339,6 +349,7 @@ impl Repair<'_> {
 
     pub(crate) fn advance_agreement(&mut self) {
         self.announce_checksums();
+        self.read_for_comparison();
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
             if self.repair.agreements[slot].is_due {

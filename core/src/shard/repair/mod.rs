@@ -9,6 +9,7 @@ mod journal;
 mod rebuild;
 mod scan;
 mod scrub;
+mod unread;
 
 use super::common::{BlockRange, Context, Slot, SlotMap, earliest};
 use super::peers::{Peers, PeersState};
@@ -24,6 +25,7 @@ use divergence::{Agreement, Rounds};
 use journal::{Repairs, describe_finding};
 use rebuild::Rebuilds;
 use scrub::Scrub;
+use unread::Unread;
 
 #[derive(Debug)]
 pub(super) struct RepairState {
@@ -32,6 +34,7 @@ pub(super) struct RepairState {
     scrub: Scrub,
     rounds: Rounds,
     agreements: SlotMap<Agreement>,
+    unread: Unread,
     /// Findings from startup, logged in the first turn.
     notices: Vec<String>,
     /// Corrupt journal ranges and segments found since the start.
@@ -49,6 +52,7 @@ impl RepairState {
             scrub: Scrub::new(now),
             rounds: Rounds::new(now),
             agreements: SlotMap::default(),
+            unread: Unread::default(),
             notices: notices.collect(),
             found_count: 0,
             repaired_count: 0,
@@ -68,6 +72,7 @@ impl RepairState {
     pub(super) fn remove_group(&mut self, slot: Slot, next: Option<Slot>) {
         self.agreements.remove(slot);
         self.rounds.grown.remove(slot);
+        self.unread.remove_group(slot);
         self.scrub.remove_group(slot, next);
         self.repaired_count +=
             (self.repairs.remove_group(slot) + self.rebuilds.remove_group(slot)) as u64;
@@ -95,6 +100,7 @@ impl RepairState {
     pub(super) fn deadline(&self) -> Option<Nanos> {
         earliest([
             Some(self.rounds.deadline()),
+            self.unread.deadline(),
             self.repairs.deadline(),
             self.rebuilds.deadline(),
             self.scrub.deadline(),

@@ -3,6 +3,7 @@
 
 use ringwood_core::frame::code::{FetchOutcome, NotCommittedReason, Outcome, ReadMode};
 use ringwood_core::id::NodeId;
+use ringwood_core::shard::Effect;
 
 use crate::support::Bench;
 use crate::support::peer::checksum_report;
@@ -211,6 +212,33 @@ fn an_uncached_block_is_read_from_its_segment_for_comparison() {
         bench.disk.segment_read_size > read_size,
         "the segment was not read"
     );
+}
+
+/// A peer that returns after an outage announces an old block of every log.
+#[test]
+fn old_blocks_of_several_logs_are_read_one_at_a_time_and_all_are_compared() {
+    let mut bench = Bench::new();
+    bench.join_third();
+    for log in [LOG, OTHER] {
+        let count = bench.fill_to_segment(log, 0, 0, 20_000);
+        bench.fill(log, count..count + 20, 20_000);
+    }
+    bench.turns(TURNS_PER_SECOND);
+    bench.restart();
+    bench.delay(|operation| matches!(operation, Effect::Load { .. }));
+    bench.peers.diverged.insert(THIRD, (3, 1));
+    for log in [OTHER, LOG] {
+        bench.report_checksum(THIRD, log, 4);
+        bench.turns(10);
+    }
+    assert_eq!(bench.pending.len(), 1);
+    bench.delay(|_| false);
+    bench.complete(0);
+    bench.turns(20);
+    assert_eq!(bench.alarms(), [""; 0], "the next read has no pause");
+    bench.turns(TURNS_PER_SECOND);
+    let alarm = "log log-1: block 3 differs from the one on node-3";
+    assert_eq!(bench.alarms(), [alarm]);
 }
 
 #[test]
