@@ -2,6 +2,7 @@
 
 import json
 import re
+import sys
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,6 +17,8 @@ PRODUCED_P99 = r"^(\d+) records sent, .* (\d+) ms 99th"
 END_TO_END = r"^(\d+)\t[^A]*Avg latency: ([\d.]+)"
 COORDINATED = r"^(\d+) (?:commits|sends), ([\d.]+) "
 CONSUMED_AFTER_JOINING = r"^(?:[^,\n]+, ){4}(\d+), .*, ([\d.]+)$"
+# NOT_LEADER_OR_FOLLOWER, which every consumer retries. A reader's rate includes that delay.
+RETRIED = "Kafka error 6"
 
 
 def results(pattern: str, output: str) -> list[tuple[int, float]]:
@@ -61,8 +64,11 @@ class Topic:
         times = f"--warmup 0s --duration {round(seconds * 1000)}ms"
         report: dict[str, Any] = json.loads(run([self.generator, "bench", *f"{common} {times} {flags}".split()]))
         readers = report["readers"]
-        if report["errors"] or (readers and (readers["errors"] or not readers["records"])):
+        error = readers["first_error"] if readers else None
+        if report["errors"] or (readers and not readers["records"]) or (error and not error.endswith(RETRIED)):
             raise Failure(f"errors {report['errors_by']}, readers {readers}")
+        if error:
+            print(f"the readers retried {readers['errors']} times; the first cause was: {error}", file=sys.stderr)
         return report
 
     def bench_reads(self, seconds: float, append_rate: int = 1) -> dict[str, Any]:
