@@ -14,7 +14,7 @@
 mod grace;
 mod tiering;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -582,12 +582,17 @@ impl Topology {
     }
 
     /// Whether a node that reaches only these nodes cannot speak for the cluster: they are neither a majority
-    /// of the members nor one of the catalog's voters.
+    /// of the catalog's voters nor one of the nodes that hold replicas. A node without replicas, such as a
+    /// joining one, leads to no leader.
     pub fn is_minority(&self, is_reached: impl Fn(NodeId) -> bool) -> bool {
         let is_lost = |node: &&NodeId| !is_reached(**node);
         let catalog = self.logs.get(&CATALOG).map_or(&[][..], |it| &it.voters);
-        self.leaves_no_majority(self.nodes.keys().filter(is_lost).count())
-            && 2 * catalog.iter().filter(is_lost).count() >= catalog.len()
+        if 2 * catalog.iter().filter(is_lost).count() < catalog.len() {
+            return false;
+        }
+        let mut holders = BTreeSet::<NodeId>::new();
+        (self.logs.values()).for_each(|it| holders.extend(&it.holders));
+        2 * holders.iter().filter(is_lost).count() >= holders.len()
     }
 
     /// The logs of which this shard of this node keeps a replica.

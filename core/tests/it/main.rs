@@ -15,3 +15,4 @@ mod storage_faults;
 mod structure;
 #[path = "../support/mod.rs"]
 mod support;
+mod topology;
