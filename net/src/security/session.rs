@@ -114,7 +114,7 @@ impl Session {
                 format!("the certificate at its address is for {found}, not {expected}")
             }
             _ if lock(&expected.revoked).contains(&certificate.id) => {
-                format!("its {}", certificate.id.refusal())
+                format!("{found} is not trusted: its {}", certificate.id.refusal())
             }
             _ => return Ok(()),
         };
