@@ -4,11 +4,12 @@
 //! While a majority of the clocks is right, the true time is between the two, so no age is overstated.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::{Nanos, NodeId};
 use crate::limits::VOTER_COUNT_MAX;
 use crate::raft::Membership;
+use crate::topology::{CATALOG, Topology};
 
 /// A peer's report counts for this long.
 pub(crate) const REPORT_TTL: Nanos = Nanos::from_millis(10_000);
@@ -77,6 +78,12 @@ pub(crate) enum Reading {
 pub struct Clocks(pub(crate) BTreeMap<NodeId, (Nanos, Reading)>);
 
 impl Clocks {
+    /// Adds the time that one of the [`sources`] has just answered.
+    pub fn add(&mut self, now: Nanos, node: NodeId, time: u64, asked_at: Nanos) {
+        self.0
+            .insert(node, (now, Reading::Taken { time, asked_at }));
+    }
+
     /// Adds the readings of another shard.
     pub fn merge(&mut self, other: Self) {
         for (peer, new) in other.0 {
@@ -166,24 +173,62 @@ impl Clocks {
         }
     }
 
-    /// The seconds to add to `own` if it is wrong. A single peer cannot show that.
+    /// The seconds to add to `own` if most clocks, including `own`, show it to be wrong. If four or more clocks
+    /// are tied, the later half counts, so that no expired certificate is accepted.
     #[must_use]
     pub fn correction(&self, now: Nanos, own: u64) -> i64 {
-        let heard = self.0.keys().filter_map(|it| self.range(now, *it));
-        let offset = self.offset(now, own);
-        match heard.count() >= 2 && offset.unsigned_abs() >= SKEW_MAX_MS {
-            true => -(offset / 1000),
-            false => 0,
+        let by_all = offset_from_median(own, self.times(now, own).chain([own]));
+        correction_for(by_all).max(self.correction_by_peers(now, own))
+    }
+
+    /// The same by most peers alone, for callers that take the more cautious of both times. A single peer
+    /// corrects nothing.
+    pub(crate) fn correction_by_peers(&self, now: Nanos, own: u64) -> i64 {
+        match self.times(now, own).count() {
+            0 | 1 => 0,
+            _ => correction_for(self.offset(now, own)),
         }
     }
 
     /// The milliseconds by which `own` is ahead of most peers' clocks; negative if it is behind.
     pub(crate) fn offset(&self, now: Nanos, own: u64) -> i64 {
-        let ranges = self.0.keys().filter_map(|it| self.range(now, *it));
-        let mut times = Vec::from_iter(ranges.map(|(min, max)| own.min(max).max(min)));
-        times.sort_unstable();
-        let middle = times.get(times.len() / 2);
-        let nearest = middle.map_or(own, |max| own.clamp(times[(times.len() - 1) / 2], *max));
-        own.wrapping_sub(nearest).cast_signed()
+        offset_from_median(own, self.times(now, own))
     }
+
+    /// For each peer that has reported, the time nearest to `own` that its clock may show.
+    fn times(&self, now: Nanos, own: u64) -> impl Iterator<Item = u64> {
+        let ranges = self.0.keys().filter_map(move |it| self.range(now, *it));
+        ranges.map(move |(min, max)| own.min(max).max(min))
+    }
+}
+
+fn offset_from_median(own: u64, times: impl Iterator<Item = u64>) -> i64 {
+    let mut times = Vec::from_iter(times);
+    times.sort_unstable();
+    let middle = times.get(times.len() / 2);
+    let nearest = middle.map_or(own, |max| own.clamp(times[(times.len() - 1) / 2], *max));
+    own.wrapping_sub(nearest).cast_signed()
+}
+
+fn correction_for(offset: i64) -> i64 {
+    match offset.unsigned_abs() >= SKEW_MAX_MS {
+        true => -(offset / 1000),
+        false => 0,
+    }
+}
+
+/// The nodes that `me` must ask for the time: the catalog's voters, if it shares logs with fewer than two nodes.
+/// Replicas of the same log report their clocks to each other.
+#[must_use]
+pub fn sources(topology: &Topology, me: NodeId) -> Vec<NodeId> {
+    let mut linked = BTreeSet::from([me]);
+    for log in topology.logs.values().filter(|it| it.holders.contains(&me)) {
+        linked.extend(&log.holders);
+        if linked.len() > 2 {
+            return Vec::new();
+        }
+    }
+    let voters = topology.logs.get(&CATALOG).into_iter();
+    let voters = voters.flat_map(|it| it.voters.iter().copied());
+    voters.filter(|it| !linked.contains(it)).collect()
 }

@@ -135,10 +135,12 @@ pub enum Local {
     /// and whether the marker with this number is there. Only release 0.1.4 writes markers, and 0.1.3 refuses it.
     FindMarker(String, u64, u64),
     /// `Option<bool>`: whether the archive at this location has an object with this path and size, if the node
-    /// can tell. Release 0.1.4 refuses this request and the next.
+    /// can tell. Release 0.1.4 refuses this request and the next two.
     FindObject(String, String, u64),
     /// `Option<Duration>`: the time since all nodes started, if the node knows it.
     RunAge,
+    /// `u64`: the node's wall clock, in milliseconds since 1970.
+    Clock,
     /// `Vec<String>`: what healing waits for, if the node leads the catalog. From level 5 on.
     Healing,
     /// `Result<Imported, ImportError>`. A zero byte and the blocks follow the request's JSON.

@@ -344,6 +344,7 @@ impl Control {
             tokio::join!(
                 self.follow(),
                 self.compare(),
+                self.ask_for_time(),
                 self.fetch_revocations(),
                 self.report(),
                 self.share_unstored(),

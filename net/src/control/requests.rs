@@ -339,6 +339,7 @@ impl Control {
             }
             Local::Healing => return Ok(encode(&*lock(&self.shared.healing))),
             Local::RunAge => return Ok(encode(&self.archive.run_age())),
+            Local::Clock => return Ok(encode(&clock::date_millis())),
             Local::Import(request) => {
                 let (reply, answer) = oneshot::channel();
                 let command = Command::Import(request, data.slice(data.len().min(1)..), reply);

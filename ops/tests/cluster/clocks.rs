@@ -60,6 +60,33 @@ fn a_leader_whose_clock_is_outside_the_certificates_validity_keeps_serving() {
     });
 }
 
+/// Certificates are checked against the same date.
+#[test]
+fn a_joining_node_whose_clock_is_behind_uses_the_date_of_the_members() {
+    let mut fleet = Fleet::init(2, "--logs first");
+    fleet.serve("n1", "");
+    fleet.serve("n2", "");
+    fleet.await_health();
+    fleet.register("n3", "");
+    std::fs::write(fleet.dir("days-behind"), [0; 60]).unwrap();
+    serve_with_own_clock(&mut fleet, "n3", "");
+    let (day_ago, at_n3) = (
+        ringwood_net::clock::date().0 - 86_400,
+        &fleet.addresses["n3"],
+    );
+    let change = |count: u64| {
+        fleet.change(&format!(
+            "cluster set --heal-after {count}h --endpoints {at_n3}"
+        ));
+    };
+    change(1);
+    fleet.await_overview("its latest entry has the members' date", |it| {
+        let latest = it.operations.iter().max_by_key(|it| it.id).unwrap();
+        change(latest.id + 1);
+        latest.started_at > day_ago
+    });
+}
+
 #[test]
 fn a_leader_whose_clock_was_behind_keeps_records_tombstones_and_objects() {
     let (mut fleet, http) = (Fleet::init(3, "--logs first"), unused_address());

@@ -135,6 +135,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             | Local::FindMarker(..)
             | Local::FindObject(..)
             | Local::RunAge
+            | Local::Clock
             | Local::Healing
             | Local::MarkLevel(_)
             | Local::LatestLevel

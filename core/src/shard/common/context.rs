@@ -78,7 +78,7 @@ impl Context {
         (self.date, self.dated_at) = (date, self.now);
         let correction = self
             .time()
-            .map_or(0, |own| self.clocks.correction(self.now, own));
+            .map_or(0, |own| self.clocks.correction_by_peers(self.now, own));
         self.agreed_date = UnixSeconds(date.0.saturating_add_signed(correction));
     }
 

@@ -96,10 +96,7 @@ impl Peers<'_> {
         let (now, clocks) = (self.cx.now, &mut self.cx.clocks);
         let was_known = clocks.range(now, from).is_some();
         if report.time > 0 && (1..=now.0).contains(&report.echo) {
-            let (time, asked_at) = (report.time, Nanos(report.echo));
-            clocks
-                .0
-                .insert(from, (now, Reading::Taken { time, asked_at }));
+            clocks.add(now, from, report.time, Nanos(report.echo));
         }
         // A new link is answered at once, so that a new leader need not wait for the time.
         if is_first || !was_known && clocks.range(now, from).is_some() {

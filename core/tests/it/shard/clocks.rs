@@ -130,3 +130,25 @@ fn a_replica_whose_clock_is_or_was_wrong_can_become_the_only_one() {
         assert_eq!(start_after(&mut cluster, 5), 0, "{before}, then {after}");
     }
 }
+
+#[test]
+fn certificates_go_by_most_clocks_and_in_a_tie_by_the_later_ones() {
+    for (count, slow_count) in [(3, 1), (4, 1), (4, 2), (5, 2)] {
+        let mut cluster = Cluster::new(count);
+        let error = |node| if node < slow_count { -MONTH } else { 0 };
+        (0..count).for_each(|it| cluster.nodes[it].clock_error = Some(error(it)));
+        cluster.create(&Vec::from_iter(0..count));
+        cluster.settle();
+        cluster.run(3_000);
+        let (now, right) = (cluster.now, 1_800_000_000_000 + cluster.now.0 / 1_000_000);
+        for (node, expected) in [(0, MONTH), (count - 1, 0)] {
+            let own = right.saturating_add_signed(error(node) * 1000);
+            let clocks = cluster.nodes[node].clocks.as_ref().unwrap();
+            let found = clocks.correction(now, own);
+            assert!(
+                found.abs_diff(expected) < 5,
+                "{slow_count} of {count} are slow, and node {node} adds {found} s"
+            );
+        }
+    }
+}
