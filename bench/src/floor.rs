@@ -156,8 +156,11 @@ fn round_trips(options: &FloorOptions) -> Result<Latencies, FloorError> {
     thread::scope(|scope| {
         let server = scope.spawn(|| echo(options, &listener));
         let client = ping(options, address);
-        let server = server.join().expect("the echo thread does not panic");
-        client.and_then(|latencies| server.map(|()| latencies))
+        // When one side fails, the other sees only a timeout or a reset. Report the cause.
+        match server.join().expect("the echo thread does not panic") {
+            Ok(()) | Err(FloorError::Silent { .. }) => client,
+            Err(cause) => Err(cause),
+        }
     })
 }
 
