@@ -35,6 +35,10 @@ fn main() -> ExitCode {
         Verb::Dev(args) => args.logging.install(),
         _ => {}
     }
+    // The program that `elect` starts would inherit the limit, and may rely on `select`.
+    if !matches!(cli.verb, Verb::Elect(_)) {
+        ringwood_net::node::raise_descriptor_limit();
+    }
     let exit = runtime::run(Box::pin(run(cli))).unwrap_or_else(|failure| {
         logging::final_error(&failure);
         failure.exit().into()

@@ -38,7 +38,6 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
-    ringwood_net::node::raise_descriptor_limit();
     let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let name = || format!("ringwood-report-{}.json", time.replace(':', "")).into();
     let path = args.file.unwrap_or_else(name);

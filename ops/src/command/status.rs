@@ -83,8 +83,6 @@ pub(super) struct Document {
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
-    // Each node takes a connection.
-    ringwood_net::node::raise_descriptor_limit();
     let client = connect::open(global).await?;
     loop {
         let document = collect(&client).await;

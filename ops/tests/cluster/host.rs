@@ -211,7 +211,7 @@ fn a_journal_that_was_copied_on_xfs_survives_a_full_disk() {
 fn doctor_sees_the_limits_that_serve_gets_and_accepts_a_new_directory() {
     let home = tempdir();
     let limited = |args: &str| {
-        let mut limited = command("prlimit", "--nofile=24:300 --memlock=4194304");
+        let mut limited = command("prlimit", "--nofile=12:300 --memlock=4194304");
         limited.arg(current()).args(args.split(' '));
         limited
     };
