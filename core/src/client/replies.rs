@@ -211,8 +211,9 @@ impl Client {
                     }
                 };
                 log.on_advice(now, from, term, hint, advice, &mut self.jitter);
-                // This node has no replica, and no connected one may have.
-                if let Some(holder) = hint.filter(|_| term == Term(0) && advice == Advice::None) {
+                // This node has no replica, or only the leader can answer. No connected node may do better.
+                let is_refused = body.outcome == FetchOutcome::NotLeader.code();
+                if let Some(holder) = hint.filter(|_| is_refused && advice == Advice::None) {
                     self.session
                         .want(now, holder, self.session.shard_of(group), effects);
                 }

@@ -98,6 +98,29 @@ fn an_any_replica_fetch_uses_a_connected_node() {
 }
 
 #[test]
+fn a_refused_any_replica_fetch_reaches_the_node_that_the_refusal_names() {
+    // A node without a replica has no term. A follower refuses what only its leader can answer.
+    for term in [0, 2] {
+        let mut harness = Harness::new(config(TIMEOUT, 1));
+        let (a, _) = harness.accept();
+        harness.fetch(ms(0), ReadMode::AnyReplica);
+        let (_, fetch) = harness.take_fetch();
+        let refusal = fetch_reply(fetch.request, FetchOutcome::NotLeader, term, C.0);
+        harness.reply(a, &refusal);
+        assert_eq!(harness.dials.len(), 1, "term {term}");
+        let (c, node) = harness.accept();
+        assert_eq!(node, C);
+        let mut attempts = (0..2).map(|_| {
+            harness.pass(ms(10));
+            let (to, Fetch { request, .. }) = harness.take_fetch();
+            harness.reply(to, &FetchReply { request, ..refusal });
+            to
+        });
+        assert!(attempts.any(|to| to == c), "term {term}");
+    }
+}
+
+#[test]
 fn any_replica_fetches_go_to_the_preferred_node_unless_it_has_lost_the_blocks() {
     let mut harness = Harness::new(config(TIMEOUT, 1));
     harness.client.prefer_node(NodeId(2));
