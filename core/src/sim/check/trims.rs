@@ -117,6 +117,11 @@ impl TrimHistory {
         }
     }
 
+    /// Whether an object of the log is committed.
+    pub(crate) fn has_objects(&self) -> bool {
+        self.archived.is_some()
+    }
+
     /// Dates the latest commits, and checks the age of the records that they have trimmed.
     pub(crate) fn check_ages(&mut self, now: Nanos) {
         let start = self.latest();

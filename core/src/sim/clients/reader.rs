@@ -250,6 +250,19 @@ impl Reader {
             let Request { from, mode, .. } = pending;
             format!("{mode} read from {from}: {outcome}, the end is {end}")
         });
+        // Only the leader says that a tiered log without objects is trimmed. An auditor stays with its replica,
+        // so it takes the start from the oracle.
+        let trim_history = context.oracle.trim_history(self.position);
+        let mut topologies = context.nodes.iter().flat_map(|node| &node.topology);
+        let is_below_start = outcome == FetchOutcome::NotLeader
+            && self.is_audit()
+            && pending.from < trim_history.latest()
+            && topologies.any(|it| it.archive.is_some())
+            && !trim_history.has_objects();
+        let (outcome, first) = match is_below_start {
+            true => (FetchOutcome::Trimmed, trim_history.latest()),
+            false => (outcome, reply.first_offset.to_native()),
+        };
         match outcome {
             FetchOutcome::Ok => {
                 let seen = match &mut self.audit {
@@ -293,14 +306,12 @@ impl Reader {
                 self.cursor = self.cursor.min(end);
             }
             FetchOutcome::Trimmed => {
-                let first = reply.first_offset.to_native();
                 assert!(
                     first > pending.from,
                     "{} is not below {first}",
                     pending.from
                 );
                 assert!(first >= self.start_seen, "a log's start offset decreases");
-                let trim_history = context.oracle.trim_history(self.position);
                 assert!(
                     trim_history.is_start(first),
                     "no committed trim starts the log at {first}"
