@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::request::Decisions;
 use super::{Catalog, Check, OperationState, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
-use crate::topology::{CATALOG, ERA_SHIFT, Level, main_name};
+use crate::topology::{CATALOG, ERA_SHIFT, Level, Retention, main_name};
 
 /// Group numbers that are skipped, because the lost nodes may have given them to logs.
 pub(super) const GROUP_GAP: u32 = 1 << 20;
@@ -60,7 +60,7 @@ impl Catalog {
         if self.topology.level >= Level::V2 {
             self.decisions = Decisions::starting(self.era());
         }
-        self.leases.skip_tokens(self.era());
+        self.leases.skip_tokens(self.era(), time);
         if let Some(running) = self.running.take() {
             self.end(time, running.id, OperationState::Cancelled);
         }
@@ -141,6 +141,23 @@ impl Catalog {
         if is_forced {
             self.start_epoch(group, epoch);
         }
+    }
+
+    /// Turns off a log's retention and compaction in a recovered state, which may lack such a change.
+    #[doc(hidden)]
+    pub fn lift_limits(&mut self, name: &str) -> Result<(), Refusal> {
+        let (group, _) = (self.user_logs().find(|(_, log)| log.name == name)).ok_or_else(|| {
+            let reason = format!("the recovered cluster has no log named {name}");
+            Refusal::new(
+                Check::Invalid,
+                reason,
+                "--dry-run lists the logs with limits",
+            )
+        })?;
+        let log = Arc::make_mut(self.topology.logs.get_mut(&group).expect("the log exists"));
+        log.retention = Some(Retention::default());
+        log.compaction.on = log.compaction.on.map(|_| false);
+        Ok(())
     }
 
     /// Whether this state comes from a recovery, and has no position in the log yet.

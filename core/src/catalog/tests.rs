@@ -356,6 +356,20 @@ fn recovery_keeps_what_it_can_and_shuts_the_others_out() {
 }
 
 #[test]
+fn tokens_rise_with_each_recovery_from_a_copy_and_with_wrong_clocks() {
+    let recovered = |from: &Catalog, time| {
+        let mut state = from.clone();
+        state.recover(UnixSeconds(time), NodeId(1), &[]).unwrap();
+        state
+    };
+    let cluster = Cluster::new(3, 1);
+    let [first, second, ahead] =
+        [1_800_000_000, 1_800_000_060, u64::MAX].map(|time| recovered(cluster.state(), time));
+    assert!(second.last_token() > first.last_token() + 60 * 100);
+    assert!(recovered(&ahead, 0).last_token() > ahead.last_token() + (1 << 39));
+}
+
+#[test]
 fn a_reader_behind_the_trim_point_continues_from_a_snapshot() {
     let mut cluster = Cluster::new(3, 8000);
     let (first, parts) = (cluster.state().offset(), cluster.state().snapshot_records());

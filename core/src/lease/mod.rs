@@ -44,8 +44,11 @@ const KAFKA_CLAIM_COUNT: usize = 4 * NODE_COUNT_MAX;
 pub const BATCH_COUNT_MAX: usize = 1024;
 /// The claim id of leases that are identified by the holder's name alone.
 pub const NAMED_CLAIM: u64 = 0;
-/// A recovery skips to the next multiple of 2^40, beyond any token that the lost nodes issued.
+/// A recovery skips past the next multiple of 2^40, beyond any token that the lost nodes issued.
 const TOKEN_ERA_SHIFT: u32 = 40;
+/// Two recoveries from copies of one directory have the same era, so a recovery also skips this many
+/// tokens for each second of the date. That leaves at least half of the era's tokens.
+const TOKENS_PER_SECOND: u64 = 128;
 
 /// All leases.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -288,8 +291,9 @@ impl Leases {
         (self.last_token, self.leases.len())
     }
 
-    pub(crate) fn skip_tokens(&mut self, era: u64) {
-        self.last_token = self.last_token.max(era << TOKEN_ERA_SHIFT);
+    pub(crate) fn skip_tokens(&mut self, era: u64, time: UnixSeconds) {
+        let skipped = time.0.min(u32::MAX.into()) * TOKENS_PER_SECOND;
+        self.last_token = self.last_token.max((era << TOKEN_ERA_SHIFT) + skipped);
     }
 
     /// The leases of a cluster that is restored from a backup of these: none.

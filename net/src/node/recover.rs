@@ -4,9 +4,10 @@ use std::io::ErrorKind::{PermissionDenied, Unsupported};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ringwood_core::catalog::{Catalog, Recovery};
+use ringwood_core::catalog::{Catalog, Recovery, Refusal};
 use ringwood_core::id::NodeId;
 use ringwood_core::shard::Voter;
+use ringwood_core::topology::Topology;
 use tokio::task::JoinSet;
 
 use crate::client::channel::Channel;
@@ -51,6 +52,19 @@ impl PlannedRecovery {
             dir: dir.to_owned(),
             _lock: lock,
         })
+    }
+
+    /// The nodes and logs with which the cluster starts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn topology(&self) -> &Topology {
+        self.catalog.topology()
+    }
+
+    /// Turns off a log's retention and compaction.
+    #[doc(hidden)]
+    pub fn lift_limits(&mut self, log: &str) -> Result<(), Refusal> {
+        self.catalog.lift_limits(log)
     }
 
     /// The names of the nodes that would be shut out although they are running.

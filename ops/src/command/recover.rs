@@ -4,22 +4,24 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use ringwood_core::id::GroupId;
-use ringwood_core::topology::{KEPT_LABEL, KEPT_SUFFIX};
+use ringwood_core::topology::{KEPT_LABEL, KEPT_SUFFIX, Retention};
 use ringwood_net::node::recover::PlannedRecovery;
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::parse_name;
 use ringwood_ops::cli::{output, refusal, signals};
 use ringwood_ops::offline::Directory;
+use ringwood_ops::offline::damage::Damage;
 use ringwood_ops::offline::log::Log;
 
 use super::admin::prompt;
+use super::verify::damage_table;
 
 /// Restart a cluster whose majority is lost for good
 ///
 /// This is the last resort: it can lose acknowledged records. While a majority is alive, use
 /// 'ringwood member replace' instead.
 ///
-///   1. Stop all surviving nodes, and copy their directories.
+///   1. Stop all surviving nodes and all holders of leases. Copy and verify the nodes' directories.
 ///   2. Compare them with --dry-run. Choose the highest catalog revision, then the most records.
 ///   3. Run this command on that directory only, with the other survivors in --keep.
 ///   4. Start the nodes, and run 'member add' for new ones, which restores the replicas.
@@ -33,6 +35,12 @@ pub(crate) struct Args {
     /// Other surviving nodes
     #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = parse_name)]
     keep: Vec<String>,
+    /// Turn off the retention and compaction of these logs, before the nodes can delete records
+    #[arg(long, value_name = "LOG,..", value_delimiter = ',')]
+    lift_limits: Vec<String>,
+    /// Continue from a damaged replica, although another survivor then deletes its replica
+    #[arg(long)]
+    accept_damage: bool,
     /// The cluster's name, instead of typing it at the prompt
     #[arg(long, value_name = "CLUSTER", alias = "cluster")]
     confirm: Option<String>,
@@ -46,8 +54,19 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
-    let planned = PlannedRecovery::new(&args.dir, &args.keep).map_err(refusal::of_start)?;
-    let _ = output::print(&page(&planned, &end_offsets(&args.dir)?))?;
+    let mut planned = PlannedRecovery::new(&args.dir, &args.keep).map_err(refusal::of_start)?;
+    for log in &args.lift_limits {
+        (planned.lift_limits(log)).map_err(|refusal| Failure::new(Exit::Refused, refusal))?;
+    }
+    let (ends, damage) = examine(&args.dir, &planned)?;
+    let _ = output::print(&page(&planned, &ends))?;
+    if !damage.is_empty() {
+        let _ = output::print(&damage_table(&damage))?;
+        if !args.accept_damage {
+            return Err(Failure::new(Exit::Refused, "this node's replicas are damaged, and other survivors would delete theirs; nothing was changed")
+                .fix("start another survivor, run 'ringwood verify DIR --repair-from HOST:PORT' here, and stop that survivor; or give up the damaged records with --accept-damage"));
+        }
+    }
     let running = planned.running_nodes().await;
     if !running.is_empty() {
         return Err(Failure::new(Exit::Refused, format!("still running, and would be shut out: {}", running.join(", ")))
@@ -79,8 +98,27 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-fn end_offsets(dir: &Path) -> Result<BTreeMap<GroupId, u64>, Failure> {
-    let mut ends = BTreeMap::new();
+/// The survivors that delete their replica of a log, because the log continues from another node's.
+fn deleting_nodes(planned: &PlannedRecovery, group: GroupId) -> Vec<&str> {
+    let topology = planned.topology();
+    let log = topology.logs.get(&group).into_iter();
+    log.flat_map(|log| log.holders.iter().filter(|it| !log.voters.contains(it)))
+        .map(|node| topology.name_of(*node))
+        .collect()
+}
+
+/// Returns each log's end offset, and the damage in the replicas that replace another survivor's.
+fn examine(
+    dir: &Path,
+    planned: &PlannedRecovery,
+) -> Result<(BTreeMap<GroupId, u64>, Vec<Damage>), Failure> {
+    let (mut ends, mut damage) = (BTreeMap::new(), Vec::new());
+    let replaces_others = |log: &&Log| {
+        let me = &planned.identity.node_name;
+        !deleting_nodes(planned, log.group).is_empty()
+            && (planned.recovery.forced.iter())
+                .any(|(group, _, node)| *group == log.group && node == me)
+    };
     for shard in Directory::open(dir)?.shards() {
         let recovered = shard
             .tag()
@@ -95,8 +133,25 @@ fn end_offsets(dir: &Path) -> Result<BTreeMap<GroupId, u64>, Failure> {
             logs.iter()
                 .filter_map(|log| Some((log.group, log.known.as_ref()?.end_offset.0))),
         );
+        if let Some(tag) = shard.tag() {
+            let audited = logs.iter().filter(replaces_others);
+            let mut bad = Vec::from_iter(audited.flat_map(|log| log.audit(&shard, tag).bad));
+            shard.label(&mut bad, &mut []);
+            damage.extend(bad);
+        }
     }
-    Ok(ends)
+    Ok((ends, damage))
+}
+
+/// The logs that can delete records as soon as the nodes start.
+fn limited_logs(planned: &PlannedRecovery) -> String {
+    let limited = planned.topology().logs.values().filter(|log| {
+        log.compaction.is_on() || log.retention.is_some_and(|it| it != Retention::default())
+    });
+    match Vec::from_iter(limited.map(|log| &*log.name)) {
+        names if names.is_empty() => "none".into(),
+        names => format!("{}; to turn both off, use --lift-limits", names.join(", ")),
+    }
 }
 
 fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
@@ -104,10 +159,13 @@ fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
     let shown = |log: &str| log.replace(KEPT_SUFFIX, KEPT_LABEL);
     let mut table = output::table(&["LOG", "CONTINUES ON", "MAY BE LOST"]);
     for (group, log, node) in &recovery.forced {
-        let lost = match node == me {
+        let mut lost = match node == me {
             true => format!("records from offset {} on", ends.get(group).unwrap_or(&0)),
             false => format!("records that {node} lacks"),
         };
+        if let nodes @ [_, ..] = &deleting_nodes(planned, *group)[..] {
+            lost = format!("{lost}; the replica is deleted on {}", nodes.join(", "));
+        }
         table.add_row([&shown(log), node, &lost]);
     }
     for log in &recovery.lost {
@@ -119,7 +177,9 @@ fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
     }
     format!(
         "plan: recover cluster {} from {me}, at catalog revision {}\n  shut out: {}\n  logs that keep a majority and lose nothing: {}\n  \
+         logs whose retention or compaction applies from the start: {}\n  \
          later changes to logs, members and leases are lost, and lost offsets are used again\n  \
+         a lease can get a second holder, unless you stop its holder or wait for its TTL\n  \
          later changes to passwords, rights and quotas are lost too, and deleted users may return\n  \
          with TLS, so may revoked certificates; those of the nodes that are shut out stay valid until 'ringwood cert revoke'\n\n{}\n",
         planned.identity.cluster_name,
@@ -130,6 +190,7 @@ fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
             recovery.removed.join(", ")
         },
         recovery.intact.len(),
+        limited_logs(planned),
         output::table_text(&mut table),
     )
 }

@@ -2,7 +2,7 @@
 
 use ringwood_testing::{Fleet, command, eventually, succeed};
 
-use crate::offline::number;
+use crate::offline::{await_checkpoint, flip, number};
 
 #[test]
 fn one_survivor_restarts_the_cluster_and_the_old_majority_is_shut_out() {
@@ -64,6 +64,43 @@ fn one_survivor_restarts_the_cluster_and_the_old_majority_is_shut_out() {
     });
     fleet.await_health();
     assert_eq!(fleet.run("read b"), "one\ntwo\nthree\n");
+}
+
+#[test]
+fn a_recovery_does_not_delete_records_that_the_survivors_hold() {
+    let mut fleet = Fleet::start(4, "--logs a,b");
+    fleet.change("log alter b --retain-for 1h");
+    fleet.change("log create c --replicas 4 --compact");
+    fleet.run("append a --count 14000 --size 500");
+    for name in ["n1", "n2"] {
+        await_checkpoint(&fleet.dir(name), 4000);
+    }
+    fleet.running.clear();
+    flip(&fleet.dir("n1").join("log-1/segment-00000000"), 1 << 20);
+    let recover = "recover n1 --keep n2 --yes";
+    fleet.fails(5, recover, "replicas are damaged");
+    let plan = fleet.run(&format!("{recover} --accept-damage --dry-run"));
+    for text in ["deleted on n2", "segment-00000000", "the start: b, c;"] {
+        assert!(plan.contains(text), "{plan}");
+    }
+
+    fleet.serve("n2", "");
+    let donor = &fleet.addresses["n2"];
+    fleet.run(&format!("verify n1 --repair-from {donor}"));
+    fleet.running.clear();
+    fleet.fails(5, &format!("{recover} --lift-limits d"), "no log named d");
+    let plan = fleet.run(&format!("{recover} --lift-limits b,c"));
+    assert!(plan.contains("the start: none"), "{plan}");
+    fleet.serve("n1", "");
+    fleet.serve("n2", "");
+    fleet.await_health();
+    assert!(fleet.succeeds("read a"));
+    fleet.running.clear();
+    assert!(
+        fleet
+            .run("recover n1 --dry-run")
+            .contains("the start: none")
+    );
 }
 
 #[test]
