@@ -197,6 +197,20 @@ fn a_process_may_end_at_any_completion() {
     assert!(count > 10, "only {count} crash points were tried");
 }
 
+/// A new replica fills its journal as it catches up, and each of its segment writes is as small as a checkpoint.
+#[test]
+fn checkpoints_leave_room_to_empty_a_full_journal() {
+    let mut swarm = Swarm::mixed(5_126_250_196);
+    swarm.fault_span = Nanos(154_750_000);
+    let unneeded = "duplicate_per_mille partition one_way clog half_open crash crash_twice crash_at_completion \
+        stall drift disk_stall minority_late epoch_per_mille transfer_per_mille trim_per_mille 3 1";
+    for name in unneeded.split(' ') {
+        swarm = swarm.without(name).expect(name);
+    }
+    assert_eq!(swarm.shape.segment_write_size, 4096);
+    assert_eq!(sim::run(&swarm, None).err().map(|it| it.detail), None);
+}
+
 /// Reruns the seeds that once found a bug, listed in `found.txt`. A change to the simulator changes
 /// what a seed does, so each bug also has its own regression test.
 #[test]

@@ -53,6 +53,13 @@ impl Journal {
             && self.has_room(SpaceClass::Votes)
     }
 
+    /// Whether relocation can continue, and may need all its space for what remains of the oldest file.
+    pub(crate) fn has_room_only_to_relocate(&self) -> bool {
+        let needed = self.ring.file_size + self.ring.reserve_size(SpaceClass::Votes);
+        self.position() + needed > self.reuse.end_due().0 + self.relocated_size()
+            && self.has_room(SpaceClass::Votes)
+    }
+
     /// The end of what has been added.
     pub(super) fn position(&self) -> u64 {
         let end = |run: &OpenRun| run.lsn.0 + self.arenas.written() as u64;

@@ -14,6 +14,13 @@ use crate::shard::replicas::SegmentFile;
 impl Storage<'_> {
     /// Records a completed segment write.
     pub(super) fn put_checkpoint(&mut self, slot: Slot) {
+        // A checkpoint can be as large as the blocks that it covers. If checkpoints took the space
+        // that relocation needs, neither could empty the oldest file.
+        if self.storage.relocation.is_unfinished()
+            && self.replicas.journal.has_room_only_to_relocate()
+        {
+            return;
+        }
         let Stage::Stored(plan) = &self.storage.writers[slot].stage else {
             panic!("the write is not durable")
         };

@@ -46,6 +46,8 @@ pub(super) struct Relocation {
     slot: Option<Slot>,
     next: Index,
     read_count: usize,
+    /// The journal refused a block in this pass, so another pass follows.
+    has_refused_block: bool,
     /// In LSN order.
     pub(super) moved: VecDeque<Moved>,
     /// Bytes relocated in this turn.
@@ -59,6 +61,12 @@ pub(super) struct Relocation {
 }
 
 impl Relocation {
+    /// Whether blocks of the oldest file may still have to be copied.
+    pub(super) fn is_unfinished(&self) -> bool {
+        self.goal.is_some()
+            && (self.slot.is_some() || self.read_count > 0 || self.has_refused_block)
+    }
+
     /// Reserves budget to relocate a log's committed bytes, if they are few.
     pub(super) fn try_reserve(&mut self, shape: &Shape, size: u64) -> bool {
         let is_small = size < shape.segment_write_size_min();
@@ -120,6 +128,7 @@ impl Storage<'_> {
                 self.storage.relocation.futile_until = now.after(FUTILE_DELAY);
             }
             self.storage.relocation.goal = Some(goal);
+            self.storage.relocation.has_refused_block = false;
             (self.storage.relocation.slot, self.storage.relocation.next) =
                 (self.replicas.groups.after(None), Index(0));
             self.storage.relocation.retry_at = now.after(RETRY_DELAY);
@@ -204,6 +213,7 @@ impl Storage<'_> {
                 continue;
             }
             if self.rewrite_block(slot, &block).is_none() {
+                self.storage.relocation.has_refused_block = true;
                 return;
             }
             self.storage.relocation.put_size += block.bytes().len();
