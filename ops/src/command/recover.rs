@@ -24,7 +24,7 @@ use super::verify::damage_table;
 ///   1. Stop all surviving nodes and all holders of leases. Copy and verify the nodes' directories.
 ///   2. Compare them with --dry-run. Choose the highest catalog revision, then the most records.
 ///   3. Run this command on that directory only, with the other survivors in --keep.
-///   4. Start the nodes, and run 'member add' for new ones, which restores the replicas.
+///   4. Start that node, then the others. Run 'member add' for new ones, which restores the replicas.
 ///
 /// All other nodes are shut out: they stop as soon as they reach the recovered cluster.
 #[derive(Debug, clap::Args)]
@@ -95,6 +95,12 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         "recovered; next: ringwood serve {}\n",
         args.dir.display()
     ))?;
+    if !args.lift_limits.is_empty() && !args.keep.is_empty() {
+        let _ = output::print(&format!(
+            "start this node before {}, or the old limits can still delete records there\n",
+            args.keep.join(", ")
+        ))?;
+    }
     Ok(Exit::Ok)
 }
 
@@ -178,6 +184,7 @@ fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
     format!(
         "plan: recover cluster {} from {me}, at catalog revision {}\n  shut out: {}\n  logs that keep a majority and lose nothing: {}\n  \
          logs whose retention or compaction applies from the start: {}\n  \
+         logs without limits of their own follow the flags --retain-for and --retain-size of 'serve'\n  \
          later changes to logs, members and leases are lost, and lost offsets are used again\n  \
          a lease can get a second holder, unless you stop its holder or wait for its TTL\n  \
          later changes to passwords, rights and quotas are lost too, and deleted users may return\n  \

@@ -90,11 +90,13 @@ fn a_recovery_does_not_delete_records_that_the_survivors_hold() {
     fleet.running.clear();
     fleet.fails(5, &format!("{recover} --lift-limits d"), "no log named d");
     let plan = fleet.run(&format!("{recover} --lift-limits b,c"));
-    assert!(plan.contains("the start: none"), "{plan}");
+    for text in ["the start: none", "--retain-for", "this node before n2,"] {
+        assert!(plan.contains(text), "{plan}");
+    }
     fleet.serve("n1", "");
     fleet.serve("n2", "");
     fleet.await_health();
-    assert!(fleet.succeeds("read a"));
+    assert_eq!(fleet.run("read a -o json").lines().count(), 14000);
     fleet.running.clear();
     assert!(
         fleet
