@@ -116,6 +116,12 @@ impl Cluster {
         self.shared.topology.clone()
     }
 
+    /// Whether this node has learnt of its removal.
+    pub(crate) fn is_removed(&self) -> bool {
+        let topology = self.shared.topology.borrow();
+        !topology.nodes.contains_key(&self.node())
+    }
+
     /// Makes all threads look up names again.
     pub(crate) fn on_deletion(&self) {
         self.shared.deletions.fetch_add(1, Ordering::Relaxed);

@@ -112,12 +112,14 @@ fn status_and_metrics_warn_before_a_certificate_or_its_ca_expires() {
 fn a_removed_node_loses_its_rights_on_every_port() {
     let (http, kafka) = (unused_address(), unused_address());
     let mut fleet = secure_fleet(1, "--logs a", &format!("--http {http} --kafka {kafka}"));
+    let removed_kafka = unused_address();
     let join = |fleet: &mut Fleet, name: &str, holder: &str| {
         eventually("the node joins", || {
             let join = fleet.join_args(name, name, &fleet.addresses[name]);
             fleet.succeeds(&format!("{join} --tls-cert certs/{holder}.crt"))
         });
-        serve(fleet, name, &format!("--tls-cert certs/{name}.crt"));
+        let flags = format!("--tls-cert certs/{name}.crt --kafka {removed_kafka}");
+        serve(fleet, name, &flags);
     };
     fleet.addresses.insert("n2".into(), unused_address());
     issue_node(&fleet, "n2");
@@ -148,8 +150,16 @@ fn a_removed_node_loses_its_rights_on_every_port() {
         ]
     };
     assert_eq!(served(), [true; 3]);
+    let certs = fleet.dir("certs");
+    let n2_answers = || {
+        let mut client = Stream::connect_as(&removed_kafka, &certs, "admin");
+        client.send(9, &MetadataRequest::default());
+        client.receive::<MetadataRequest>(9).is_ok()
+    };
+    eventually("n2 serves Kafka clients", n2_answers);
     fleet.change("member remove n2");
-    await_log(&fleet, "n2", "was removed from the cluster");
+    await_log(&fleet, "n2", "stop it and delete its directory");
+    assert!(!n2_answers(), "n2 no longer learns of deleted users");
     eventually("n1 drops its gossip", || {
         let view = fleet.json(&format!(
             "gossip members --endpoints {}",

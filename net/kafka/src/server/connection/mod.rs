@@ -218,6 +218,10 @@ impl Connection<'_> {
             if broker.counters.is_cut_off.load(Ordering::Relaxed) {
                 return self.refuse("this node reaches no majority of the cluster");
             }
+            // Its users and rights are outdated. A denial would be fatal to clients, but a disconnect is not.
+            if broker.cluster.is_removed() && broker.gate.security().server_config().is_some() {
+                return self.refuse("this node was removed from the cluster");
+            }
             // A connection has one such request at a time, and holds it outside the budget.
             let is_token = login.awaits_token();
             if is_token && size > TOKEN_REQUEST_SIZE_MAX {
