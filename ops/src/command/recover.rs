@@ -1,16 +1,18 @@
 //! `recover`: restarts a cluster from a surviving node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use ringwood_core::id::GroupId;
 use ringwood_core::topology::{KEPT_LABEL, KEPT_SUFFIX, Retention};
+use ringwood_kafka::topic::partition_of;
 use ringwood_net::node::recover::PlannedRecovery;
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::parse_name;
 use ringwood_ops::cli::{output, refusal, signals};
 use ringwood_ops::offline::Directory;
 use ringwood_ops::offline::damage::Damage;
+use ringwood_ops::offline::journal::Journal;
 use ringwood_ops::offline::log::Log;
 
 use super::admin::prompt;
@@ -64,7 +66,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         let _ = output::print(&damage_table(&damage))?;
         if !args.accept_damage {
             return Err(Failure::new(Exit::Refused, "this node's replicas are damaged, and other survivors would delete theirs; nothing was changed")
-                .fix("start another survivor, run 'ringwood verify DIR --repair-from HOST:PORT' here, and stop that survivor; or give up the damaged records with --accept-damage"));
+                .fix("for a segment, start another survivor, run 'ringwood verify DIR --repair-from HOST:PORT' here, and stop that survivor; \
+                      for the journal, run the survivors together for a minute, and stop them; \
+                      or give up the records with --accept-damage"));
         }
     }
     let running = planned.running_nodes().await;
@@ -119,12 +123,10 @@ fn examine(
     planned: &PlannedRecovery,
 ) -> Result<(BTreeMap<GroupId, u64>, Vec<Damage>), Failure> {
     let (mut ends, mut damage) = (BTreeMap::new(), Vec::new());
-    let replaces_others = |log: &&Log| {
-        let me = &planned.identity.node_name;
-        !deleting_nodes(planned, log.group).is_empty()
-            && (planned.recovery.forced.iter())
-                .any(|(group, _, node)| *group == log.group && node == me)
-    };
+    let replacing: BTreeSet<GroupId> = (planned.recovery.forced.iter())
+        .filter_map(|(group, _, node)| (*node == planned.identity.node_name).then_some(*group))
+        .filter(|group| !deleting_nodes(planned, *group).is_empty())
+        .collect();
     for shard in Directory::open(dir)?.shards() {
         let recovered = shard
             .tag()
@@ -139,9 +141,11 @@ fn examine(
             logs.iter()
                 .filter_map(|log| Some((log.group, log.known.as_ref()?.end_offset.0))),
         );
-        if let Some(tag) = shard.tag() {
-            let audited = logs.iter().filter(replaces_others);
-            let mut bad = Vec::from_iter(audited.flat_map(|log| log.audit(&shard, tag).bad));
+        if let Some(tag) = shard.tag().filter(|_| !replacing.is_empty()) {
+            // A damaged part of the journal can belong to any log.
+            let mut bad = Journal::read(&shard, tag).bad;
+            let audited = logs.iter().filter(|log| replacing.contains(&log.group));
+            bad.extend(audited.flat_map(|log| log.audit(&shard, tag).bad));
             shard.label(&mut bad, &mut []);
             damage.extend(bad);
         }
@@ -157,6 +161,18 @@ fn limited_logs(planned: &PlannedRecovery) -> String {
     match Vec::from_iter(limited.map(|log| &*log.name)) {
         names if names.is_empty() => "none".into(),
         names => format!("{}; to turn both off, use --lift-limits", names.join(", ")),
+    }
+}
+
+/// Warns that a topic ends at its first missing partition.
+fn topic_warning(lost: &[String]) -> String {
+    let names = lost.iter().map(String::as_str);
+    match Vec::from_iter(names.filter(|log| partition_of(log).is_some())) {
+        partitions if partitions.is_empty() => String::new(),
+        partitions => format!(
+            "warning: a lost partition hides the later partitions of its Kafka topic; before clients connect, run 'ringwood log create {}'\n",
+            partitions.join(" ")
+        ),
     }
 }
 
@@ -188,7 +204,7 @@ fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
          later changes to logs, members and leases are lost, and lost offsets are used again\n  \
          a lease can get a second holder, unless you stop its holder or wait for its TTL\n  \
          later changes to passwords, rights and quotas are lost too, and deleted users may return\n  \
-         with TLS, so may revoked certificates; those of the nodes that are shut out stay valid until 'ringwood cert revoke'\n\n{}\n",
+         with TLS, so may revoked certificates; those of the nodes that are shut out stay valid until 'ringwood cert revoke'\n\n{}\n{}",
         planned.identity.cluster_name,
         recovery.revision,
         if recovery.removed.is_empty() {
@@ -199,5 +215,6 @@ fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
         recovery.intact.len(),
         limited_logs(planned),
         output::table_text(&mut table),
+        topic_warning(&recovery.lost),
     )
 }

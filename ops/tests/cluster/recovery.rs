@@ -2,7 +2,7 @@
 
 use ringwood_testing::{Fleet, command, eventually, succeed};
 
-use crate::offline::{await_checkpoint, flip, number};
+use crate::offline::{await_checkpoint, dump, flip, number};
 
 #[test]
 fn one_survivor_restarts_the_cluster_and_the_old_majority_is_shut_out() {
@@ -71,13 +71,22 @@ fn a_recovery_does_not_delete_records_that_the_survivors_hold() {
     let mut fleet = Fleet::start(4, "--logs a,b");
     fleet.change("log alter b --retain-for 1h");
     fleet.change("log create c --replicas 4 --compact");
+    fleet.run("topic create t --partitions 8 --replicas 1");
     fleet.run("append a --count 14000 --size 500");
     for name in ["n1", "n2"] {
         await_checkpoint(&fleet.dir(name), 4000);
     }
     fleet.running.clear();
-    flip(&fleet.dir("n1").join("log-1/segment-00000000"), 1 << 20);
     let recover = "recover n1 --keep n2 --yes";
+    let journal = fleet.dir("n1").join("journal-0");
+    let block = (dump(&journal).into_iter())
+        .find(|line| line["kind"] == "block" && number(&line["first_offset"]) > 100);
+    let byte = number(&block.unwrap()["byte"]) + 200;
+    flip(&journal, byte);
+    fleet.fails(5, recover, "replicas are damaged");
+    flip(&journal, byte);
+
+    flip(&fleet.dir("n1").join("log-1/segment-00000000"), 1 << 20);
     fleet.fails(5, recover, "replicas are damaged");
     let plan = fleet.run(&format!("{recover} --accept-damage --dry-run"));
     for text in ["deleted on n2", "segment-00000000", "the start: b, c;"] {
@@ -97,6 +106,14 @@ fn a_recovery_does_not_delete_records_that_the_survivors_hold() {
     fleet.serve("n2", "");
     fleet.await_health();
     assert_eq!(fleet.run("read a -o json").lines().count(), 14000);
+    let (_, lost) = plan.split_once("'ringwood log create ").expect(&plan);
+    fleet.run(&format!("log create {}", lost.split_once('\'').unwrap().0));
+    assert_eq!(
+        fleet
+            .column("topic describe t", "partitions", "leader")
+            .len(),
+        8
+    );
     fleet.running.clear();
     assert!(
         fleet
