@@ -211,6 +211,12 @@ fn checkpoints_leave_room_to_empty_a_full_journal() {
     assert_eq!(sim::run(&swarm, None).err().map(|it| it.detail), None);
 }
 
+#[test]
+fn a_leader_may_change_members_and_step_down_in_one_turn() {
+    let swarm = Swarm::mixed(2_434_125_106);
+    assert_eq!(sim::run(&swarm, None).err().map(|it| it.detail), None);
+}
+
 /// Reruns the seeds that once found a bug, listed in `found.txt`. A change to the simulator changes
 /// what a seed does, so each bug also has its own regression test.
 #[test]

@@ -87,10 +87,13 @@ impl Oracle {
             self.configuration_key(group, raft),
             raft.configuration_block(),
         );
+        // A leader can propose a change and step down within one turn.
+        let is_proposer = self.records[group].leaders.get(&block.term) == Some(&node)
+            && raft.tail().term_at(block.index) == Some(block.term);
         let known = &mut self.records[group].configurations;
-        if raft.is_leader() && block.term == raft.term() && block.index > key.0 {
+        if is_proposer && block.index > key.0 {
             assert!(
-                raft.tail().term_at(raft.commit()) == Some(raft.term()),
+                raft.tail().term_at(raft.commit()) == Some(block.term),
                 "members change before the leader has committed in its term"
             );
             assert!(
