@@ -96,7 +96,8 @@ fn an_interrupted_bench_prints_and_saves_a_result_that_can_be_compared() {
     std::fs::write(fleet.dir("a.json"), &output.stdout).unwrap();
     let same = fleet.json("bench compare a.json a.json --fail-if-worse");
     assert_eq!(same["rows"][0]["before"]["median"], report["acked_per_s"]);
-    let too_fast = "bench --log a --rate 100M --payload 0 --warmup 0s --duration 1ms";
+    // A shorter run can be acknowledged all at once, which counts as a stall and not as a backlog.
+    let too_fast = "bench --log a --rate 100M --payload 0 --warmup 0s --duration 100ms";
     fleet.fails(
         4,
         &format!("{too_fast} --fail-if-invalid"),
