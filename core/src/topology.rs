@@ -419,6 +419,9 @@ pub struct ReplicaSummary {
     /// Its Raft term. Release 0.1.4 omits it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub term: u64,
+    /// It lacks blocks that no peer has supplied. Release 0.1.4 omits it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_lost_blocks: bool,
 }
 
 /// Where a replica's log ends, committed or not. The greatest wins the election after an accepted loss.

@@ -143,6 +143,8 @@ pub enum Local {
     Clock,
     /// `Vec<String>`: what healing waits for, if the node leads the catalog. From level 5 on.
     Healing,
+    /// `Option<Lineage>`. Release 0.1.4 refuses it.
+    Lineage,
     /// `Result<Imported, ImportError>`. A zero byte and the blocks follow the request's JSON.
     Import(Import),
 }

@@ -251,7 +251,10 @@ impl Follower {
         if other.era() > own.era() && other.recovered_from < own.topology.revision {
             return Err(FollowError::RecoveredFromOlder);
         }
-        let is_newer = (other.era(), other.offset) > (own.era(), own.offset)
+        let is_rival = other.era() == own.era()
+            && (own.recovered_by.zip(other.recovered_by)).is_some_and(|(own, other)| own != other);
+        let is_newer = !is_rival
+            && (other.era(), other.offset) > (own.era(), own.offset)
             && other.topology.revision >= own.topology.revision
             && !other.is_detached;
         if is_newer {

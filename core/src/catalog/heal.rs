@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use super::{Catalog, Change, Duty, Health, OperationState};
 use crate::gossip::State;
-use crate::id::{Nanos, NodeId};
+use crate::id::{GroupId, Nanos, NodeId};
 
 /// If more than one node and more than one in this many are down, the cause is more likely the network,
 /// and copying their data would add to the trouble.
 const DOWN_SHARE_MAX: usize = 5;
 /// The least time between two looks at the placement, for each member. Each look asks them all.
 const LOOK_PAUSE_PER_NODE: Duration = Duration::from_millis(50);
-/// How long an operation waits for a target, at most. A restart should not waste its copies.
+/// How long an operation waits for a target or for lost blocks, at most. A restart should not waste its copies.
 const TARGET_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Since when each member has failed or worked. A new leader starts counting afresh.
@@ -24,6 +24,8 @@ pub struct Healer {
     alive_since: BTreeMap<NodeId, Nanos>,
     /// The targets of the running operation that cannot take their copies.
     unfit_since: BTreeMap<NodeId, Nanos>,
+    /// The last operation that has met lost blocks, their log, and the time.
+    blocked_since: Option<(u64, GroupId, Nanos)>,
     /// When it last saw an operation, or looked at the placement.
     idle_since: Option<Nanos>,
     /// The last cancelled operation that it knows of.
@@ -78,6 +80,7 @@ impl Healer {
         }
         self.waits.clear();
         let mut changes = self.give_up_targets(now, catalog, health);
+        changes.extend(self.give_up_blocks(now, catalog, health));
         if catalog.rebuild_delay().is_some() {
             changes.extend(self.rebuild(now, catalog, health, states));
             changes.extend(self.heal(now, catalog, health));
@@ -126,6 +129,24 @@ impl Healer {
         }
         let cancel = running.automatic.as_ref().map(|_| Change::Cancel(id));
         [Change::Retarget(due)].into_iter().chain(cancel).collect()
+    }
+
+    /// Cancels an operation whose copy has met lost blocks. The next plan leaves that log out.
+    fn give_up_blocks(&mut self, now: Nanos, catalog: &Catalog, health: &Health) -> Option<Change> {
+        let running = catalog.running.as_ref()?;
+        let group = (running.active.keys()).find(|it| catalog.awaits_lost_blocks(**it, health))?;
+        // A survey that misses the leader does not restart the delay.
+        let known = self
+            .blocked_since
+            .filter(|it| (it.0, it.1) == (running.id, *group));
+        let (id, since) = (running.id, known.map_or(now, |it| it.2));
+        self.blocked_since = Some((id, *group, since));
+        let left = seconds_left(now, since, TARGET_WAIT_MAX);
+        let log = catalog.topology.logs[group].shown_name();
+        self.waits.push(format!(
+            "operation {id} is cancelled in {left} s, unless a node supplies the lost blocks of {log}"
+        ));
+        (left == 0).then_some(Change::Cancel(id))
     }
 
     /// Drained nodes are expected back. So are those that shut down cleanly, unless the cluster heals itself.

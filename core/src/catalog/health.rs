@@ -35,6 +35,8 @@ pub struct Health {
     pub obstacles: BTreeMap<NodeId, Vec<Obstacle>>,
     /// The logs in which a transaction is open, according to their leaders.
     pub transacting: BTreeSet<GroupId>,
+    /// The logs that can get no new replica, because their leaders lack blocks that no peer has supplied.
+    pub uncopyable: BTreeSet<GroupId>,
     /// The certificate that each node uses.
     pub certificates: BTreeMap<NodeId, CertificateId>,
 }
@@ -65,6 +67,8 @@ impl Health {
     pub fn observe_faults(&mut self, node: NodeId, replicas: &[ReplicaSummary]) {
         let unfit = replicas.iter().filter(|it| !it.is_healthy);
         self.unfit.extend(unfit.map(|it| (it.group, node)));
+        let lost = (replicas.iter()).filter(|it| it.is_leader && it.has_lost_blocks);
+        self.uncopyable.extend(lost.map(|it| it.group));
         let stalls = replicas.iter().any(|it| it.stalls);
         (self.obstacles.entry(node).or_default()).extend(stalls.then_some(Obstacle::DiskSlow));
     }

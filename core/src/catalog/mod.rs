@@ -53,6 +53,8 @@ pub use self::heal::Healer;
 pub use self::health::Health;
 use self::moves::{Move, Running};
 pub use self::racks::Racks;
+#[doc(hidden)]
+pub use self::recover::Lineage;
 pub use self::recover::Recovery;
 use self::request::Decisions;
 pub use self::restore::Spread;
@@ -64,7 +66,7 @@ use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease::Leases;
 pub use crate::limits::NODE_COUNT_MAX;
 pub use crate::topology::era_of;
-use crate::topology::{CATALOG, CATALOG_NAME, Level, Log, Topology, is_default};
+use crate::topology::{CATALOG, CATALOG_NAME, ERA_SHIFT, Level, Log, Topology, is_default};
 
 /// Operations kept for `member history`.
 const HISTORY_COUNT_MAX: usize = 1024;
@@ -99,6 +101,9 @@ pub struct Catalog {
     suspended_move_rate: Option<MoveRate>,
     /// The revision from which the latest recovery started.
     recovered_from: u64,
+    /// The node on which the latest recovery ran. Release 0.1.4 drops it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    recovered_by: Option<NodeId>,
     /// `offset` is unknown, because a recovery made this state offline.
     is_detached: bool,
     leases: Leases,
@@ -159,6 +164,7 @@ impl Catalog {
             heal_after_ms: None,
             suspended_move_rate: None,
             recovered_from: 0,
+            recovered_by: None,
             is_detached: false,
             leases: Leases::default(),
             results: VecDeque::new(),
@@ -212,6 +218,13 @@ impl Catalog {
     #[must_use]
     pub fn era(&self) -> u64 {
         era_of(self.topology.revision)
+    }
+
+    /// A topology below this revision may lack a change of a log's retention or compaction.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn settings_revision(&self) -> u64 {
+        self.topology.access_revision.max(self.era() << ERA_SHIFT)
     }
 
     /// A node's rack; empty if it has none.

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::request::Decisions;
 use super::{Catalog, Check, OperationState, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
@@ -25,7 +27,35 @@ pub struct Recovery {
     pub lost: Vec<String>,
 }
 
+/// Which recovery a state comes from. Two recoveries of one cluster have the same era, but different histories.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    era: u64,
+    is_detached: bool,
+    node: NodeId,
+}
+
+impl Lineage {
+    /// Whether a node must stop because a peer follows another recovery. Exactly one side stops, if possible
+    /// the side that has accepted no record yet.
+    #[must_use]
+    pub fn yields_to(self, peer: Self) -> bool {
+        self.era == peer.era && (self.is_detached, self.node) > (peer.is_detached, peer.node)
+    }
+}
+
 impl Catalog {
+    /// `None` unless the cluster was recovered.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lineage(&self) -> Option<Lineage> {
+        Some(Lineage {
+            era: self.era(),
+            is_detached: self.is_detached,
+            node: self.recovered_by?,
+        })
+    }
+
     /// Starts a new era in which only `me` and the nodes named in `keep` are members.
     pub fn recover(
         &mut self,
@@ -51,7 +81,7 @@ impl Catalog {
         }
         self.enable();
         self.store_wanted_counts();
-        self.recovered_from = self.topology.revision;
+        (self.recovered_from, self.recovered_by) = (self.topology.revision, Some(me));
         self.topology.revision = (self.era() + 1) << ERA_SHIFT;
         self.spare_objects(self.topology.next_group, GROUP_GAP);
         self.topology.next_group.0 = self.topology.next_group.0.saturating_add(GROUP_GAP);

@@ -356,6 +356,28 @@ fn recovery_keeps_what_it_can_and_shuts_the_others_out() {
 }
 
 #[test]
+fn exactly_one_of_two_recoveries_continues() {
+    let cluster = Cluster::new(5, 1);
+    let [mut one, mut two] = [(1, 2), (2, 1)].map(|(me, kept)| {
+        let mut state = cluster.state().clone();
+        (state.recover(UnixSeconds(2), NodeId(me), &names("n", [kept]))).unwrap();
+        assert_eq!(era_of(state.settings_revision()), 1);
+        Follower::new(state)
+    });
+    let stops = |one: &Follower, two: &Follower| {
+        let [one, two] = [one, two].map(|it| it.catalog().lineage().unwrap());
+        [one.yields_to(two), two.yields_to(one)]
+    };
+    assert_eq!(stops(&one, &two), [false, true]);
+    two.attach(99);
+    assert_eq!(stops(&one, &two), [true, false]);
+    one.attach(9);
+    assert_eq!(stops(&one, &two), [false, true]);
+    assert_eq!(stops(&one, &one), [false; 2]);
+    assert_eq!(one.install(NodeId(1), two.catalog().clone()), Ok(false));
+}
+
+#[test]
 fn tokens_rise_with_each_recovery_from_a_copy_and_with_wrong_clocks() {
     let recovered = |from: &Catalog, time| {
         let mut state = from.clone();

@@ -16,7 +16,7 @@ const WAIT_COUNT_MAX: usize = 16;
 #[non_exhaustive]
 pub struct Wait {
     /// `node_down`, `broken_link`, `disk_hung`, `disk_slow`, `disk_full`, `journal_full`, `certificate_expired`,
-    /// `not_applying`, `no_leader`, `creating`, `catching_up` or `switching`. Later releases may add others.
+    /// `not_applying`, `no_leader`, `lost_blocks`, `creating`, `catching_up` or `switching`. Later releases may add others.
     pub cause: String,
     /// The node concerned, if there is one.
     pub node: Option<String>,
@@ -28,6 +28,7 @@ pub struct Wait {
 enum Cause {
     Obstacle(NodeId, Obstacle),
     NoLeader,
+    LostBlocks,
     Creating(NodeId),
     CatchingUp(NodeId),
     Switching,
@@ -72,6 +73,10 @@ impl Catalog {
             .into_iter()
             .filter_map(|node| Some(Cause::Obstacle(node, judge(node).err()?)))
             .chain(leader.is_none().then_some(Cause::NoLeader))
+            .chain(
+                self.awaits_lost_blocks(group, health)
+                    .then_some(Cause::LostBlocks),
+            )
             .collect();
         if causes.is_empty() {
             let has_begun = self.topology.logs[&group].voters == self.target_of(group);
@@ -84,6 +89,10 @@ impl Catalog {
             causes.push(Cause::Switching);
         }
         causes
+    }
+
+    pub(super) fn awaits_lost_blocks(&self, group: GroupId, health: &Health) -> bool {
+        health.uncopyable.contains(&group) && self.learners_of(group).next().is_some()
     }
 
     /// A node's name, and what is wrong with it.
@@ -104,6 +113,11 @@ impl Catalog {
         let (cause, node, text) = match *cause {
             Cause::Obstacle(node, ref it) => (it.code(), Some(node), self.clause(it)),
             Cause::NoLeader => ("no_leader", None, format!("a leader of {logs}")),
+            Cause::LostBlocks => (
+                "lost_blocks",
+                None,
+                format!("blocks of {logs} that no running node has"),
+            ),
             Cause::Creating(node) => ("creating", Some(node), format!(" to create {logs}")),
             Cause::CatchingUp(node) => {
                 ("catching_up", Some(node), format!(" to catch up on {logs}"))

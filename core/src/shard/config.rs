@@ -48,6 +48,8 @@ pub struct Setup {
     pub balances_leaders: bool,
     /// Whether a new cluster needs all its founders. Any of them may know an earlier directory of this node.
     pub awaits_founders: bool,
+    /// Whether retention waits for [`Event::CatalogRead`](super::Event::CatalogRead).
+    pub awaits_catalog: bool,
     /// The election timeout stays within these bounds, whatever is measured.
     pub election_timeouts: (Nanos, Nanos),
     /// The read lease that the shard grants and uses; 0 for none. If the previous process granted longer
@@ -64,6 +66,7 @@ impl Default for Setup {
             has_short_turns: true,
             balances_leaders: true,
             awaits_founders: false,
+            awaits_catalog: false,
             election_timeouts: Shard::ELECTION_TIMEOUTS,
             read_lease: Nanos(0),
             // The rest of a shared file stays in use. Flushes below 10 KiB have too much padding to qualify.

@@ -30,6 +30,8 @@ pub enum Event<'a> {
     Topology(Arc<Topology>),
     /// What another thread of the node knows. Unlike a topology, it need not be stored yet.
     Learn(v2::ClusterState),
+    /// The node has read the catalog to its end. Retention needs the settings of this revision.
+    CatalogRead(u64),
     /// Due at least once a second while the node's certificate has expired. The shard hands over its logs.
     CertificateExpired,
     /// Balance leaders at once, including logs that were transferred explicitly.
@@ -122,6 +124,7 @@ impl Shard {
                 self.cx.deadline = self.cx.now;
             }
             Event::Learn(state) => self.peers().learn(state),
+            Event::CatalogRead(revision) => self.requests.settings_revision = revision,
             Event::CertificateExpired if !self.is_open() => {}
             Event::CertificateExpired => self.peers().report_expired_certificate(),
             Event::Rebalance => {

@@ -219,6 +219,9 @@ impl Shard {
 
     fn apply(&mut self, setup: Setup) {
         self.upkeep.is_deferred = setup.has_short_turns;
+        if setup.awaits_catalog {
+            self.requests.settings_revision = u64::MAX;
+        }
         if !setup.balances_leaders {
             self.replication.balancer.disable();
         }

@@ -98,8 +98,9 @@ impl<'a> Query<'a> {
     /// The state of every replica on this shard.
     pub fn replica_summaries(self) -> Vec<ReplicaSummary> {
         let stalls = self.0.replication.has_stalled_disk(self.0.cx.now);
-        let groups = self.0.replicas.groups.iter();
-        groups
+        let groups = &self.0.replicas.groups;
+        let lost = Vec::from_iter(self.0.repair.with_lost_blocks().map(|it| groups[it].id()));
+        (groups.iter())
             .map(|group| ReplicaSummary {
                 group: group.id(),
                 size: group.segments().size()
@@ -117,6 +118,7 @@ impl<'a> Query<'a> {
                 }),
                 has_open_transaction: !group.producers().state().transactions.open.is_empty(),
                 term: group.raft().term().0,
+                has_lost_blocks: lost.contains(&group.id()),
             })
             .collect()
     }

@@ -11,7 +11,9 @@ use ringwood_core::catalog::access::acl::Acl;
 use ringwood_core::catalog::access::{QuotaRule, UserReply};
 use ringwood_core::catalog::call::{Accepted, CallError};
 use ringwood_core::catalog::request::Stamp;
-use ringwood_core::catalog::{Catalog, Disk, Expiries, Obstacle, Operation, Overview, Plan};
+use ringwood_core::catalog::{
+    Catalog, Disk, Expiries, Lineage, Obstacle, Operation, Overview, Plan,
+};
 use ringwood_core::lease::{Answer, LeaseInfo};
 use ringwood_core::shard::observe::{Election, LogSize, Timings};
 use ringwood_core::topology::{Level, ReplicaSummary};
@@ -67,6 +69,7 @@ replies! {
     Stamp,
     Timings,
     Option<Disk>,
+    Option<Lineage>,
     (Option<Disk>, Option<Expiries>),
     (Answer, u64),
     (Option<LeaseInfo>, u64),

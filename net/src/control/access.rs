@@ -51,7 +51,7 @@ impl Control {
         self.setup.security.set_policy_ready();
     }
 
-    async fn await_catalog(&self) {
+    pub(super) async fn await_catalog(&self) {
         while self.catch_up().await.is_err() {
             sleep(RETRY_PAUSE).await;
         }

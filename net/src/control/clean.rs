@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -210,6 +211,7 @@ impl Cleaners {
     /// `None` also while the node lacks a revision that may have changed the log's settings.
     fn current_log(&self, group: GroupId) -> Option<Arc<Log>> {
         let needed = self.security.freshness().state().access_revision;
+        let needed = needed.max(self.shared.settings_revision.load(Ordering::Relaxed));
         let topology = self.shared.published.borrow();
         (topology.logs.get(&group).cloned()).filter(|_| topology.revision >= needed)
     }

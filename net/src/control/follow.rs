@@ -48,6 +48,7 @@ impl Control {
             let Ok(end) = client.end_offset(CATALOG_NAME).await else {
                 return Ok(());
             };
+            self.check_lineage(self.all_nodes()).await;
             self.follower.borrow_mut().attach(end);
             self.notify();
         }

@@ -155,6 +155,7 @@ impl Control {
                 // Gossip does not know a node that died before the others started.
                 let is_unseen = |it: &_| !states.contains_key(it) && !health.disks.contains_key(it);
                 (health.down).extend(self.all_nodes().into_iter().filter(is_unseen));
+                health.uncopyable = self.uncopyable().await;
                 next_survey = Instant::now() + SURVEY_INTERVAL;
             }
             let changes = healer.poll(clock::now(), &self.catalog(), &health, &states);

@@ -6,6 +6,7 @@
 //! | file | job |
 //! | --- | --- |
 //! | `follow` | applies the log, and compares with other nodes when there is no leader |
+//! | `lineage` | stops this node if its peers follow another recovery |
 //! | `publish` | stores each new topology, passes it to the shards, and reports their progress |
 //! | `access` | passes users and rights to the ports, and fetches revocations that peers announce |
 //! | `propose` | commits an entry and waits for its result |
@@ -26,6 +27,7 @@ mod disks;
 mod follow;
 mod lead;
 pub(crate) mod leadership;
+mod lineage;
 mod propose;
 mod publish;
 mod requests;
@@ -113,6 +115,8 @@ pub(crate) struct Shared {
     pub(crate) archive_metrics: Arc<Mutex<crate::archive::Metrics>>,
     /// See [`BACKUP_LEASE`].
     is_cleaning_paused: AtomicBool,
+    /// Settings below this revision delete no records. It is `u64::MAX` until the node has read the catalog.
+    settings_revision: AtomicU64,
     /// See [`LAST_BACKUP_LEASE`].
     pub(crate) last_backup: AtomicU64,
     pub(crate) compaction: Mutex<Compaction>,
@@ -206,6 +210,7 @@ impl ControlThread {
             listener: Mutex::default(),
             archive_metrics: Arc::default(),
             is_cleaning_paused: AtomicBool::new(false),
+            settings_revision: AtomicU64::new(u64::MAX),
             last_backup: last_backup(&catalog).into(),
             compaction: Mutex::default(),
             exclusion: OnceLock::new(),
@@ -344,6 +349,7 @@ impl Control {
             tokio::join!(
                 self.follow(),
                 self.compare(),
+                self.watch_lineage(),
                 self.ask_for_time(),
                 self.fetch_revocations(),
                 self.report(),
@@ -356,6 +362,7 @@ impl Control {
         };
         tokio::join!(
             self.admit_users(),
+            self.confirm_settings(),
             self.publish(),
             self.warn_of_settings(),
             use_log

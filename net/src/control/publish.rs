@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ringwood_core::catalog::call::CallError;
@@ -48,6 +49,16 @@ impl Control {
             }
             known = warnings;
         }
+    }
+
+    /// Lets retention and compaction begin. Their settings may have changed while the node was down.
+    pub(super) async fn confirm_settings(&self) {
+        if self.published().has_catalog() {
+            self.await_catalog().await;
+        }
+        let revision = self.catalog().settings_revision();
+        (self.shared.settings_revision).store(revision, Ordering::Relaxed);
+        self.setup.shards.confirm_settings(revision);
     }
 
     /// Stores each new topology, and then gives it to the shards.

@@ -324,6 +324,7 @@ impl Control {
                     .await?;
             }
             Local::MarkLevel(level) => return Ok(encode(&self.mark_level(level).await?)),
+            Local::Lineage => return Ok(encode(&self.catalog().lineage())),
             Local::LatestLevel => return Ok(encode(&Level::LATEST)),
             Local::BalanceLeaders => self.setup.shards.rebalance(),
             Local::ProbeArchive(location, id) => {

@@ -197,6 +197,21 @@ impl Control {
         }
     }
 
+    /// The logs with lost blocks on the nodes that take part in a move.
+    pub(super) async fn uncopyable(&self) -> BTreeSet<GroupId> {
+        let nodes = Vec::from_iter(self.catalog().moving_holders());
+        let mut health = Health::default();
+        let observe = |node, answer: io::Result<(_, Vec<ReplicaSummary>)>| {
+            health.observe_faults(node, &answer.unwrap_or_default().1);
+        };
+        let _ = timeout(
+            PROBE_TIMEOUT,
+            self.ask_each(nodes, Local::Replicas, observe),
+        )
+        .await;
+        health.uncopyable
+    }
+
     /// The free space, if a plan for this change uses it.
     async fn disks_for(&self, change: Option<&Change>) -> BTreeMap<NodeId, Disk> {
         match change {

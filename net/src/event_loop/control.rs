@@ -39,6 +39,8 @@ pub(crate) enum Command {
     Topology(Arc<Topology>),
     /// Takes the node's current grants, and replies.
     Access(UnboundedSender<()>),
+    /// See [`Event::CatalogRead`].
+    CatalogRead(u64),
     Reply {
         to: Caller,
         frame: Bytes,
@@ -208,6 +210,7 @@ impl EventLoop {
                     self.tell(now, Event::Topology(Arc::clone(&topology)));
                     self.follow_topology(now, &topology);
                 }
+                Command::CatalogRead(revision) => self.tell(now, Event::CatalogRead(revision)),
                 Command::Access(reply) => {
                     self.update_guard(Arc::clone(self.connections.guard.topology()));
                     self.share_cluster_state(now);

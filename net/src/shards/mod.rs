@@ -170,6 +170,11 @@ impl Shards {
         self.collect(Command::Access).await;
     }
 
+    /// Lets retention run once the shards have this revision.
+    pub(crate) fn confirm_settings(&self, revision: u64) {
+        self.command_all(|| Command::CatalogRead(revision));
+    }
+
     /// The state of every replica on this node.
     pub(crate) async fn summaries(&self) -> Vec<ReplicaSummary> {
         self.collect(Command::Summarize).await.concat()

@@ -81,6 +81,7 @@ impl Timing {
         Setup {
             balances_leaders,
             awaits_founders,
+            awaits_catalog: true,
             election_timeouts: (nanos(self.election_min), nanos(self.election_max)),
             read_lease: nanos(self.read_lease),
             ..Setup::default()

@@ -99,12 +99,6 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         "recovered; next: ringwood serve {}\n",
         args.dir.display()
     ))?;
-    if !args.lift_limits.is_empty() && !args.keep.is_empty() {
-        let _ = output::print(&format!(
-            "start this node before {}, or the old limits can still delete records there\n",
-            args.keep.join(", ")
-        ))?;
-    }
     Ok(Exit::Ok)
 }
 

@@ -99,7 +99,7 @@ fn a_recovery_does_not_delete_records_that_the_survivors_hold() {
     fleet.running.clear();
     fleet.fails(5, &format!("{recover} --lift-limits d"), "no log named d");
     let plan = fleet.run(&format!("{recover} --lift-limits b,c"));
-    for text in ["the start: none", "--retain-for", "this node before n2,"] {
+    for text in ["the start: none", "--retain-for"] {
         assert!(plan.contains(text), "{plan}");
     }
     fleet.serve("n1", "");
@@ -120,6 +120,71 @@ fn a_recovery_does_not_delete_records_that_the_survivors_hold() {
             .run("recover n1 --dry-run")
             .contains("the start: none")
     );
+}
+
+#[test]
+fn a_second_recovery_stops_before_it_accepts_a_record() {
+    let mut fleet = Fleet::start(4, "--logs a");
+    fleet.await_health();
+    fleet.running.clear();
+    succeed(command("cp", "-a n2 copy").current_dir(fleet.dir("")), "");
+    fleet.run("recover n1 --keep n2 --yes");
+    fleet.run("recover n2 --keep n1 --yes");
+    fleet.serve("n1", "");
+    fleet.feed("append a", "one\n");
+    fleet.fails(5, "serve n2", "the recovery that n1 follows");
+    let log = &fleet.json("inspect n2")["logs"][0];
+    assert_eq!(
+        log["last_index"],
+        fleet.json("inspect copy")["logs"][0]["last_index"]
+    );
+    assert!(!log["last_index"].is_null(), "{log}");
+
+    std::fs::remove_dir_all(fleet.dir("n2")).unwrap();
+    std::fs::rename(fleet.dir("copy"), fleet.dir("n2")).unwrap();
+    fleet.serve("n2", "");
+    fleet.await_health();
+    fleet.feed("append a", "two\n");
+    assert_eq!(fleet.run("read a"), "one\ntwo\n");
+}
+
+#[test]
+fn a_kept_node_that_starts_first_does_not_apply_a_lifted_limit() {
+    let mut fleet = Fleet::start(2, "--logs a");
+    fleet.change("log create b c --replicas 1 --retain-for 4s");
+    fleet.await_health();
+    for log in ["b", "c"] {
+        fleet.feed(&format!("append {log}"), "kept\n");
+    }
+    fleet.running.clear();
+    fleet.run("recover n1 --keep n2 --yes --lift-limits b,c");
+    fleet.serve("n2", "");
+    fleet.await_alarm("wait until this node has read the catalog");
+    // Retention is checked once a second.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    fleet.serve("n1", "");
+    fleet.await_health();
+    assert_eq!([fleet.run("read b"), fleet.run("read c")], ["kept\n"; 2]);
+}
+
+#[test]
+fn a_cluster_grows_without_a_log_that_has_lost_a_block() {
+    let mut fleet = Fleet::start(1, "--logs a,b");
+    fleet.run("append a --count 14000 --size 500");
+    await_checkpoint(&fleet.dir("n1"), 4000);
+    fleet.running.clear();
+    flip(&fleet.dir("n1").join("log-1/segment-00000000"), 1 << 20);
+    fleet.serve("n1", "");
+    fleet.run("scrub");
+    fleet.await_alarm("are lost in segment 0");
+    fleet.join("n2", "");
+    fleet.join("n3", "");
+    let cause = "a cannot get a new replica";
+    let plan = fleet.run("member add n2 n3 --dry-run");
+    assert!(plan.contains(cause), "{plan}");
+    fleet.change("member add n2 n3");
+    assert_eq!(fleet.members("replicas"), [2, 1, 1]);
+    fleet.fails(5, "log alter a --replicas 3 --yes", cause);
 }
 
 #[test]

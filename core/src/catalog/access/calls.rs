@@ -137,6 +137,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             | Local::RunAge
             | Local::Clock
             | Local::Healing
+            | Local::Lineage
             | Local::MarkLevel(_)
             | Local::LatestLevel
             | Local::BalanceLeaders,

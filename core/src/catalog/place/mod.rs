@@ -215,13 +215,15 @@ impl<'a> Placer<'a> {
         targets
     }
 
-    /// Whether the log and its kept log have the live majority that a move needs.
+    /// Whether the log and its kept log have the live majority and the blocks that a move needs.
     pub(super) fn can_move(&self, group: GroupId) -> bool {
         let logs = &self.catalog.topology.logs;
         [group].into_iter().chain(logs[&group].kept).all(|group| {
             logs.get(&group).is_none_or(|log| {
                 let origin = self.catalog.origin_of(group);
-                !log.is_forced && self.health.tolerance(group, origin).is_some()
+                !log.is_forced
+                    && !self.health.uncopyable.contains(&group)
+                    && self.health.tolerance(group, origin).is_some()
             })
         })
     }

@@ -98,7 +98,7 @@ impl Planner<'_> {
         let (mut grown, mut short, mut blocked) = (Vec::new(), Vec::new(), Vec::new());
         for (group, wanted) in self.catalog.wanted_counts() {
             let current = placer.voters(group).len();
-            if current >= wanted {
+            if current >= wanted || self.require_blocks(&[group]).is_err() {
                 continue;
             }
             let count = match placer.resized_within_room(group, wanted, None).len() {
@@ -216,10 +216,10 @@ impl Planner<'_> {
             return Err(self.lost_logs(&lost));
         } else {
             self.plan.incomplete = Some(self.lost_logs(&lost));
-            let logs = self.log_names(lost);
+            let (lack, logs) = (self.lack_of(&lost), self.log_names(lost));
             self.plan.summary += &format!(", except for {logs}");
             self.plan.warnings.push(format!(
-                "there is no live majority to move {logs}, so {names} will stay in the cluster; if they are lost for good, run 'ringwood log delete', and then this command again"
+                "there is no {lack} to move {logs}, so {names} will stay in the cluster; if they are lost for good, run 'ringwood log delete', and then this command again"
             ));
         }
         Ok(Edit::Move(moves))

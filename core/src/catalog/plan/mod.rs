@@ -314,6 +314,7 @@ impl Planner<'_> {
             after = after.min(self.require_majority(group, to, "would have")?);
             let mut bytes = 0;
             for node in to.iter().filter(|node| !from.contains(node)) {
+                self.require_blocks(&[group])?;
                 copies.entry(*node).or_default().push(group);
                 bytes += health.size_of(group);
             }
@@ -329,6 +330,9 @@ impl Planner<'_> {
             let fix =
                 "add space there, use a node with a larger disk, or trim or delete logs first";
             self.require_room(*node, bytes, &described(groups), fix)?;
+        }
+        if let Err(refusal) = self.require_blocks(&Vec::from_iter(health.uncopyable.clone())) {
+            self.plan.warnings.push(refusal.to_string());
         }
         for node in self.unfit(copies.keys()) {
             self.plan.warnings.push(format!("it will wait for {node}"));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{Planner, delay_millis};
+use crate::catalog::change::listed;
 use crate::catalog::entry::Moves;
 use crate::catalog::place::Placer;
 use crate::catalog::{Catalog, Check, Edit, Health, Refusal};
@@ -78,6 +79,31 @@ impl Planner<'_> {
         self.rebuild(placer, &nodes).map(Edit::Move)
     }
 
+    /// Refuses to copy logs with lost blocks, because the copy would never end.
+    pub(super) fn require_blocks(&self, groups: &[GroupId]) -> Result<(), Refusal> {
+        let is_lost = |group| self.health.uncopyable.contains(&group);
+        let names = listed(groups.iter().filter_map(|group| {
+            let log = self.catalog.topology.logs.get(group)?;
+            (is_lost(*group) || log.kept.is_some_and(is_lost)).then(|| log.shown_name())
+        }));
+        if names.is_empty() {
+            return Ok(());
+        }
+        Err(Refusal::new(
+            Check::Invalid,
+            format!("{names} cannot get a new replica, because no running node has all the blocks"),
+            "start all nodes and run 'ringwood scrub'; if the alarm stays, see \"Lost blocks\" in the troubleshooting guide",
+        ))
+    }
+
+    /// What these logs lack for a move.
+    pub(super) fn lack_of(&self, groups: &[GroupId]) -> &'static str {
+        match self.require_blocks(groups) {
+            Ok(()) => "live majority",
+            Err(_) => "live majority with all the blocks",
+        }
+    }
+
     /// The nodes stay members, and keep the logs that cannot move.
     fn rebuild(&mut self, mut placer: Placer<'_>, dead: &[NodeId]) -> Result<Moves, Refusal> {
         let (_, left) = rebuild(self.catalog, self.health, &mut placer, dead);
@@ -98,10 +124,8 @@ impl Planner<'_> {
             let fix = "add a node or disk space, or use 'ringwood member replace'";
             return Err(Refusal::new(Check::TooFewNodes, reason, fix));
         }
-        for (groups, cause) in [
-            (lost, "a live majority"),
-            (cramped, "another node with room"),
-        ] {
+        let majority = format!("a {}", self.lack_of(&lost));
+        for (groups, cause) in [(lost, &*majority), (cramped, "another node with room")] {
             if !groups.is_empty() {
                 let logs = self.log_names(groups);
                 (self.plan.warnings)
@@ -196,6 +220,9 @@ impl Planner<'_> {
     }
 
     pub(super) fn lost_logs(&self, groups: &[GroupId]) -> Refusal {
+        if let Err(refusal) = self.require_blocks(groups) {
+            return refusal;
+        }
         let logs = self.log_names(groups.iter().copied());
         let members = self.catalog.members.keys();
         let down = (self.catalog).names(members.filter(|it| self.has_failed(**it)));

@@ -64,6 +64,28 @@ fn each_node_has_its_own_delay_which_a_cancellation_restarts() {
     assert_eq!(it.pass(1, &[1]), [REBUILD]);
 }
 
+#[test]
+fn a_rebuild_that_meets_lost_blocks_starts_again_without_their_log() {
+    let mut it = Watched::new(Cluster::new(5, 4));
+    it.is_slow = true;
+    assert_eq!(it.pass(11, &[1]), [REBUILD]);
+    it.cluster.health.uncopyable = [GroupId(1)].into();
+    let waits = it.cluster.state().waits(&it.cluster.health);
+    assert!(waits.iter().any(|it| it.cause == "lost_blocks"));
+    assert_eq!(it.pass(30, &[1]), [""; 0]);
+    assert!(it.pass(1, &[1]).concat().starts_with("cancel operation"));
+    it.is_slow = false;
+    assert_eq!(it.pass(30, &[1]), [REBUILD]);
+    assert_eq!(
+        it.cluster.state().logs_on(&[NodeId(1)]),
+        [CATALOG, GroupId(1)]
+    );
+    let refusal = it
+        .cluster
+        .change(Change::AlterLogs(names("log", [0]), replicas(4)));
+    assert_eq!(refusal.unwrap_err(), Check::Invalid);
+}
+
 /// The faults of n4. With the first four it is as good as dead.
 const FAULTS: [&str; 7] = ["dead", "cut off", "link", "hung", "full", "expired", "low"];
 

@@ -118,6 +118,11 @@ impl RepairState {
         self.rebuilds.tasks().map(|task| (task.slot, task.number))
     }
 
+    pub(super) fn with_lost_blocks(&self) -> impl Iterator<Item = Slot> {
+        let tasks = self.rebuilds.tasks();
+        tasks.filter(|it| it.lacks_blocks()).map(|it| it.slot)
+    }
+
     /// A status with only the scrub and repair counters set.
     pub(super) fn counters(&self) -> Status {
         Status {

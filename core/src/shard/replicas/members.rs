@@ -16,7 +16,7 @@ use crate::log::producers::Producers;
 use crate::log::state::log_state::{Change, Members};
 use crate::raft::{BlockId, ChangeRefusal, Configuration, ConfigurationEntry};
 use crate::shard::common::Slot;
-use crate::topology::{Log, Settled};
+use crate::topology::{CATALOG, Log, Settled};
 
 impl Members {
     fn entry(&self) -> ConfigurationEntry {
@@ -142,6 +142,11 @@ impl Replicas<'_> {
 
     /// Makes this node the only voter. Its log ends at its first gap, if it has one.
     fn force_members(&mut self, slot: Slot) {
+        // The catalog settles only after the recovered node has asked its peers for another recovery.
+        let catalog = self.cx.topology.logs.get(&CATALOG);
+        if catalog.is_some_and(|it| it.is_forced) && self.replicas.groups[slot].id() != CATALOG {
+            return;
+        }
         let (now, term) = (self.cx.now, self.replicas.groups[slot].raft().term());
         self.with_raft(slot, |raft, out| raft.force_term(now, out));
         let alone = Configuration::new(&[self.cx.config.me], &[], &[]).expect("one voter is valid");

@@ -86,7 +86,9 @@ pub(super) struct RequestsState {
     pub(super) votes: Votes,
     /// When retention is next checked.
     retention_at: Nanos,
-    /// The access revision that the topology lacks, and since when. Retention waits for it.
+    /// The revision whose limits were current after the start; `u64::MAX` while that is unknown.
+    pub(super) settings_revision: u64,
+    /// The revision that the topology lacks, and since when. Retention waits for it.
     outdated: Option<(u64, Nanos)>,
     /// When idle producers are next evicted.
     sweep_at: Nanos,
@@ -111,7 +113,11 @@ impl RequestsState {
     pub(super) fn outdated_alarm(&self, now: Nanos) -> Option<String> {
         let (revision, since) = self.outdated?;
         (now.since(since) >= FAULT_AFTER).then(|| {
-            format!("outdated settings: retention and compaction wait until this node has stored catalog revision {revision}; see its log")
+            let step = match revision {
+                u64::MAX => "read the catalog, which needs a quorum".into(),
+                _ => format!("stored catalog revision {revision}"),
+            };
+            format!("outdated settings: retention and compaction wait until this node has {step}; see its log")
         })
     }
 

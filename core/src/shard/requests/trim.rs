@@ -188,7 +188,8 @@ impl Requests<'_> {
     /// The limits in a topology below the revision `needed` may have been lifted, so they delete nothing.
     pub(crate) fn maybe_retain(&mut self, needed: u64) -> Option<BTreeMap<NodeId, Vec<Aged>>> {
         let (now, revision) = (self.cx.now, self.cx.topology.revision);
-        let earlier = self.requests.outdated.filter(|it| revision < it.0);
+        let needed = needed.max(self.requests.settings_revision);
+        let earlier = (self.requests.outdated).filter(|it| revision < it.0 && it.0 <= needed);
         self.requests.outdated = earlier.or((revision < needed).then_some((needed, now)));
         while let Some(group) = self.requests.committed_tiers.pop() {
             if let Some(slot) = self.replicas.active_slot(group) {

@@ -19,6 +19,7 @@ impl World<'_> {
             | Event::Offer(..)
             | Event::Import(..) => None,
             Event::ReadCacheSize(_) => Some("it is sent only at the start, before any check"),
+            Event::CatalogRead(_) => Some("it ends the same pause of retention as a topology does"),
             Event::Loaded(..) => Some("`Input::Loaded` has the same handler"),
             Event::CertificateExpired | Event::Rebalance => Some("it only hands leadership over"),
             Event::CannotLink => Some("it only selects copying, which a quarter of the seeds use"),

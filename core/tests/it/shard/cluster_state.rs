@@ -104,3 +104,26 @@ fn retention_waits_for_a_revision_that_a_peer_has_announced() {
         cluster.publish(|it| it.revision += 99);
     }
 }
+
+#[test]
+fn retention_waits_after_a_start_until_the_node_has_the_current_limits() {
+    let mut cluster = Cluster::seeded(3, Shape::SMALL, 0);
+    let log = cluster.create(&[0]);
+    cluster.fill(log, 0..1);
+    cluster.nodes[0].setup.awaits_catalog = true;
+    cluster.restart(0);
+    let (bytes, seconds) = (None, Some(1));
+    cluster.alter(log, |it, _| {
+        it.retention = Some(Retention { bytes, seconds })
+    });
+    let start = |cluster: &mut Cluster| {
+        cluster.run(4_100);
+        cluster.send_fetch(0, log, 0, 0);
+        cluster.fetch_reply().0.first_offset
+    };
+    assert_eq!(start(&mut cluster), 0);
+    cluster.nodes[0].tell(Event::CatalogRead(99));
+    assert_eq!(start(&mut cluster), 0);
+    cluster.publish(|it| it.revision += 99);
+    assert_eq!(start(&mut cluster), 1);
+}

@@ -54,6 +54,11 @@ impl RebuildTask {
         self.refused = Some(why);
     }
 
+    /// Whether the last attempt failed for blocks that no peer supplied.
+    pub(crate) fn lacks_blocks(&self) -> bool {
+        matches!(self.refused, Some(RebuildError::Unavailable(..)))
+    }
+
     /// `None` before the first failed attempt.
     pub(super) fn alarm(&self, topology: &Topology, group: &Group) -> Option<String> {
         let log = group.name();
