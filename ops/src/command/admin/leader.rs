@@ -60,7 +60,11 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             let node = node.or(to).expect("clap requires one");
             connect::require_log(&client, &log).await?;
             let deadline = Instant::now() + OBSTACLE_WAIT;
-            while obstacle(&found, &node).is_some() && Instant::now() < deadline {
+            let must_wait = |found: &Survey| {
+                obstacle(found, &node).is_some()
+                    || (found.logs.iter()).any(|it| it.name == log && it.leader.is_none())
+            };
+            while must_wait(&found) && Instant::now() < deadline {
                 tokio::time::sleep(OBSTACLE_WAIT / 10).await;
                 found = survey(&client).await;
             }
