@@ -10,7 +10,7 @@ use std::fmt;
 use crate::frame::sum::crc32c;
 
 use super::{Action, Catalog, Entry, Outcome, Refusal};
-use crate::id::NodeId;
+use crate::id::{NodeId, UnixSeconds};
 use crate::topology::Level;
 
 /// Starts a part. Its snapshot's offset (u64), its number and the count of parts (u32 each) follow.
@@ -148,8 +148,9 @@ impl Follower {
     }
 
     /// Places a recovered state at the end of the log.
-    pub fn attach(&mut self, end_offset: u64) {
+    pub fn attach(&mut self, end_offset: u64, time: UnixSeconds) {
         let catalog = &mut self.catalog;
+        catalog.recovered_by = catalog.recovered_by.map(|(_, node)| (time.0, node));
         (catalog.offset, catalog.last_checksum, catalog.is_detached) = (end_offset, None, false);
         catalog.topology.revision += 1;
     }

@@ -101,9 +101,9 @@ pub struct Catalog {
     suspended_move_rate: Option<MoveRate>,
     /// The revision from which the latest recovery started.
     recovered_from: u64,
-    /// The node on which the latest recovery ran. Release 0.1.4 drops it.
+    /// When the latest recovery first started (the maximum until then), and on which node. Release 0.1.4 drops it.
     #[serde(default, skip_serializing_if = "is_default")]
-    recovered_by: Option<NodeId>,
+    recovered_by: Option<(u64, NodeId)>,
     /// `offset` is unknown, because a recovery made this state offline.
     is_detached: bool,
     leases: Leases,

@@ -27,6 +27,9 @@ pub(super) struct Move {
     /// The revision that the new holders must apply before the leader is told; `None` afterwards.
     /// A holder that lags could otherwise delete an earlier replica that is in use again.
     awaits: Option<u64>,
+    /// If a recovery has removed nodes from `from`: how many voters the log needs until it has removed them too.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) quorum: usize,
 }
 
 /// A log, its new voters, and the bytes to copy.
@@ -112,6 +115,11 @@ impl Catalog {
         self.moves
             .get(&group)
             .map_or(&self.topology.logs[&group].voters, |it| &it.from)
+    }
+
+    /// See [`Move::quorum`]; 0 if it does not apply.
+    pub(super) fn quorum_of(&self, group: GroupId) -> usize {
+        self.moves.get(&group).map_or(0, |it| it.quorum)
     }
 
     /// `None` unless all targets are voter sets of nodes that stay.
@@ -291,6 +299,7 @@ impl Catalog {
                 from,
                 to,
                 awaits: Some(self.topology.revision),
+                quorum: self.quorum_of(group),
             },
         );
     }

@@ -31,16 +31,14 @@ pub struct Recovery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
     era: u64,
-    is_detached: bool,
-    node: NodeId,
+    recovered_by: (u64, NodeId),
 }
 
 impl Lineage {
-    /// Whether a node must stop because a peer follows another recovery. Exactly one side stops, if possible
-    /// the side that has accepted no record yet.
+    /// Whether a node must stop because a peer follows another recovery. The recovery that started first continues.
     #[must_use]
     pub fn yields_to(self, peer: Self) -> bool {
-        self.era == peer.era && (self.is_detached, self.node) > (peer.is_detached, peer.node)
+        self.era == peer.era && self.recovered_by > peer.recovered_by
     }
 }
 
@@ -51,8 +49,7 @@ impl Catalog {
     pub fn lineage(&self) -> Option<Lineage> {
         Some(Lineage {
             era: self.era(),
-            is_detached: self.is_detached,
-            node: self.recovered_by?,
+            recovered_by: self.recovered_by?,
         })
     }
 
@@ -81,7 +78,8 @@ impl Catalog {
         }
         self.enable();
         self.store_wanted_counts();
-        (self.recovered_from, self.recovered_by) = (self.topology.revision, Some(me));
+        self.recovered_from = self.topology.revision;
+        self.recovered_by = Some((u64::MAX, me));
         self.topology.revision = (self.era() + 1) << ERA_SHIFT;
         self.spare_objects(self.topology.next_group, GROUP_GAP);
         self.topology.next_group.0 = self.topology.next_group.0.saturating_add(GROUP_GAP);
@@ -137,10 +135,11 @@ impl Catalog {
             set.iter().copied().filter(|it| kept.contains(it)).collect()
         };
         let has_majority = |set: &[NodeId]| 2 * surviving(set).len() > set.len();
+        let quorum = self.quorum_of(group).max(origin.len() / 2 + 1);
         // During a move, the log may be in either configuration.
         let is_forced = group == CATALOG
             || log.is_forced
-            || !has_majority(&origin)
+            || surviving(&origin).len() < quorum
             || !has_majority(&log.voters);
         let voters = if group == CATALOG {
             vec![kept[0]]
@@ -170,6 +169,8 @@ impl Catalog {
         self.begin_move(group, voters);
         if is_forced {
             self.start_epoch(group, epoch);
+        } else if let Some(it) = self.moves.get_mut(&group) {
+            it.quorum = quorum;
         }
     }
 

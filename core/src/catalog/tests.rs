@@ -340,7 +340,7 @@ fn recovery_keeps_what_it_can_and_shuts_the_others_out() {
         (names("log", [1]), names("log", [2]))
     );
     let mut first = Follower::new(recovered);
-    first.attach(0);
+    first.attach(0, UnixSeconds(3));
     let install = |cluster: &Cluster, id| {
         Follower::new(cluster.state().clone()).install(NodeId(id), first.catalog().clone())
     };
@@ -356,7 +356,7 @@ fn recovery_keeps_what_it_can_and_shuts_the_others_out() {
 }
 
 #[test]
-fn exactly_one_of_two_recoveries_continues() {
+fn of_two_recoveries_the_one_that_started_first_continues() {
     let cluster = Cluster::new(5, 1);
     let [mut one, mut two] = [(1, 2), (2, 1)].map(|(me, kept)| {
         let mut state = cluster.state().clone();
@@ -369,10 +369,10 @@ fn exactly_one_of_two_recoveries_continues() {
         [one.yields_to(two), two.yields_to(one)]
     };
     assert_eq!(stops(&one, &two), [false, true]);
-    two.attach(99);
+    two.attach(99, UnixSeconds(3));
     assert_eq!(stops(&one, &two), [true, false]);
-    one.attach(9);
-    assert_eq!(stops(&one, &two), [false, true]);
+    one.attach(9, UnixSeconds(4));
+    assert_eq!(stops(&one, &two), [true, false]);
     assert_eq!(stops(&one, &one), [false; 2]);
     assert_eq!(one.install(NodeId(1), two.catalog().clone()), Ok(false));
 }

@@ -45,11 +45,11 @@ impl Catalog {
     /// What the running operation waits for. `health` describes the [moving holders](Self::moving_holders).
     #[must_use]
     pub fn waits(&self, health: &Health) -> Vec<Wait> {
-        let mut causes: BTreeMap<Cause, Vec<&str>> = BTreeMap::new();
+        let mut causes: BTreeMap<Cause, Vec<String>> = BTreeMap::new();
         for group in self.running.iter().flat_map(|it| it.active.keys()) {
             for cause in self.causes(*group, health) {
                 let logs = causes.entry(cause).or_default();
-                logs.push(&self.topology.logs[group].name);
+                logs.push(self.topology.logs[group].shown_name());
             }
         }
         let causes = causes.into_iter().take(WAIT_COUNT_MAX);

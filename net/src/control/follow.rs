@@ -49,7 +49,7 @@ impl Control {
                 return Ok(());
             };
             self.check_lineage(self.all_nodes()).await;
-            self.follower.borrow_mut().attach(end);
+            self.follower.borrow_mut().attach(end, clock::date());
             self.notify();
         }
         self.follower.borrow_mut().on_trimmed(0);

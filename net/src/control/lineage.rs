@@ -41,8 +41,8 @@ impl Control {
                 Ok((_, Some(peer))) if own.yields_to(peer) => {
                     let name = topology.name_of(node);
                     self.exclude(format!(
-                        "'ringwood recover' has run twice, and the cluster continues with the recovery that {name} follows; \
-                         set this directory aside, restore its copy from before the recovery, and start that without 'recover'"
+                        "'ringwood recover' has run twice, and {name} follows the recovery that started first; \
+                         keep this directory, and see \"Two recoveries\" in the troubleshooting guide"
                     ))
                     .await;
                     return std::future::pending().await;

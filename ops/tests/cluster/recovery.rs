@@ -132,7 +132,7 @@ fn a_second_recovery_stops_before_it_accepts_a_record() {
     fleet.run("recover n2 --keep n1 --yes");
     fleet.serve("n1", "");
     fleet.feed("append a", "one\n");
-    fleet.fails(5, "serve n2", "the recovery that n1 follows");
+    fleet.fails(5, "serve n2", "n1 follows the recovery that started first");
     let log = &fleet.json("inspect n2")["logs"][0];
     assert_eq!(
         log["last_index"],
@@ -142,10 +142,25 @@ fn a_second_recovery_stops_before_it_accepts_a_record() {
 
     std::fs::remove_dir_all(fleet.dir("n2")).unwrap();
     std::fs::rename(fleet.dir("copy"), fleet.dir("n2")).unwrap();
+    fleet.kill("n1");
+    fleet.run("unpin n1 --node n2");
+    fleet.serve("n1", "");
     fleet.serve("n2", "");
     fleet.await_health();
     fleet.feed("append a", "two\n");
     assert_eq!(fleet.run("read a"), "one\ntwo\n");
+}
+
+#[test]
+fn a_further_recovery_counts_the_voters_that_a_log_has_not_removed_yet() {
+    let mut fleet = Fleet::start(5, "--logs a");
+    fleet.await_health();
+    fleet.running.clear();
+    fleet.run("recover n1 --keep n2,n3 --yes");
+    let plan = fleet.run("recover n1 --keep n2 --yes");
+    assert!(plan.contains("lose nothing: 0"), "{plan}");
+    fleet.serve("n1", "");
+    fleet.feed("append a", "one\n");
 }
 
 #[test]
@@ -185,6 +200,8 @@ fn a_cluster_grows_without_a_log_that_has_lost_a_block() {
     fleet.change("member add n2 n3");
     assert_eq!(fleet.members("replicas"), [2, 1, 1]);
     fleet.fails(5, "log alter a --replicas 3 --yes", cause);
+    fleet.run("log trim a --before 4000");
+    fleet.await_alarm("reads do not need these blocks");
 }
 
 #[test]

@@ -107,7 +107,9 @@ fn growth_skips_even_counts_and_waits_for_nodes_that_are_down() {
     let mut state = cluster.state().clone();
     state.recover(UnixSeconds(2), NodeId(1), &[]).unwrap();
     cluster.follower = Follower::new(state);
-    cluster.follower.attach(cluster.records.len() as u64);
+    cluster
+        .follower
+        .attach(cluster.records.len() as u64, UnixSeconds(3));
     cluster.settle();
     assert_eq!((cluster.counts(), cluster.wanted()), (vec![1, 1], vec![5]));
     cluster.add(6);

@@ -3,8 +3,6 @@
 //! The old location stays in effect until the copy is durable. The read that met the corruption
 //! fails at once, and succeeds when it is retried after the repair.
 
-use std::fmt::Write as _;
-
 use super::Repair;
 use crate::id::{Index, Lsn, Nanos, NodeId};
 use crate::limits::REPAIR_COUNT_MAX;
@@ -198,11 +196,7 @@ impl Repair<'_> {
             let mut text = repair.text(self.replicas.groups[repair.slot].name());
             let tail = self.replicas.groups[repair.slot].raft().tail();
             if let Some(last) = tail.entry(repair.range.last) {
-                let _ = write!(
-                    text,
-                    "; readable records resume at offset {}",
-                    last.next_offset()
-                );
+                text += &self.replicas.groups[repair.slot].describe_loss(last.next_offset());
             }
             text + &describe_failures(&self.cx.topology, &repair.failures)
         })

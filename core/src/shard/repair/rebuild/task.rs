@@ -1,7 +1,5 @@
 //! A queued rebuild, and why its last attempt failed.
 
-use std::fmt::Write as _;
-
 use crate::id::{Index, Nanos, NodeId};
 use crate::shard::Shortage;
 use crate::shard::common::{Backoff, BlockRange, FetchFailure, Slot, describe_failures};
@@ -74,7 +72,7 @@ impl RebuildTask {
                     "log {log}: blocks {which} are lost in segment {number}, damaged at byte {byte}"
                 );
                 if let Some(offset) = group.segments().offset_after(last) {
-                    let _ = write!(text, "; readable records resume at offset {offset}");
+                    text += &group.describe_loss(offset);
                 }
                 text + &describe_failures(topology, failures)
             }

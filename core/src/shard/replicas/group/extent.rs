@@ -131,6 +131,18 @@ impl Group {
         }
     }
 
+    /// For an alarm about lost records before `end`. Operators trim to an offset that it names.
+    pub(crate) fn describe_loss(&self, end: Offset) -> String {
+        if end < self.trims.start() {
+            "; reads do not need these blocks".into()
+        } else if self.log.is_kept() {
+            // Its offsets are not those of the user's log.
+            String::new()
+        } else {
+            format!("; readable records resume at offset {end}")
+        }
+    }
+
     /// The first block that this replica still stores.
     pub(crate) fn first_kept(&self) -> Index {
         let first = self.segments.first();
