@@ -70,6 +70,23 @@ pub(crate) fn serve(fleet: &mut Fleet, name: &str, args: &str) {
     fleet.running.insert(name.into(), served);
 }
 
+/// Makes a change that needs a node that has just started. On a busy machine, its first handshakes can
+/// outlast a plan's survey.
+fn change_once_reachable(fleet: &Fleet, args: &str) -> String {
+    let mut printed = String::new();
+    eventually("the new node answers in time", || {
+        let output = fleet.output(&format!("{args} --yes --wait --timeout 120s"));
+        let (is_done, error) = (
+            output.status.success(),
+            String::from_utf8_lossy(&output.stderr),
+        );
+        assert!(is_done || error.contains("is unreachable at"), "{error}");
+        printed = String::from_utf8_lossy(&output.stdout).into();
+        is_done
+    });
+    printed
+}
+
 pub(crate) fn log_of(fleet: &Fleet, name: &str) -> String {
     fs::read_to_string(fleet.dir(&format!("{name}.log"))).unwrap()
 }

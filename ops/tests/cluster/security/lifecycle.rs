@@ -124,11 +124,11 @@ fn a_removed_node_loses_its_rights_on_every_port() {
     fleet.addresses.insert("n2".into(), unused_address());
     issue_node(&fleet, "n2");
     join(&mut fleet, "n2", "n2");
-    fleet.change("member add n2");
+    super::change_once_reachable(&fleet, "member add n2");
     // A replacement under the same name needs only the node's certificate.
     fleet.destroy("n2");
     join(&mut fleet, "n2", "n2");
-    assert!(fleet.change("member replace n2 n2").contains("cert revoke"));
+    assert!(super::change_once_reachable(&fleet, "member replace n2 n2").contains("cert revoke"));
 
     let n1 = Identity::read(&fleet.dir("n1")).unwrap();
     let hello = Hello {
@@ -187,7 +187,7 @@ fn a_removed_node_loses_its_rights_on_every_port() {
     let rejoin = fleet.join_args("n2", "n2", &fleet.addresses["n2"]);
     fleet.fails(8, &format!("{rejoin} --tls-cert certs/n2.crt"), removed);
     join(&mut fleet, "n2", "admin");
-    fleet.change("member add n2");
+    super::change_once_reachable(&fleet, "member add n2");
 
     // A node that is down during its removal finds out when it returns.
     fleet.kill("n2");

@@ -67,7 +67,7 @@ fn peers_must_hold_their_own_certificate_and_joining_needs_one() {
     serve(&mut fleet, "n4", "--tls-cert certs/n4.crt");
     fleet.await_gossip();
     assert_eq!(fleet.json("gossip members")["encrypted"], true);
-    fleet.change("member replace n3 n4");
+    super::change_once_reachable(&fleet, "member replace n3 n4");
     fleet.kill("n3");
     eventually("n4 leads", || {
         fleet.succeeds("leader transfer a --to n4 --yes")
