@@ -121,9 +121,10 @@ impl Node {
         let (config, shape) = (config(node, log_count), Shape::STANDARD);
         let placement = &Placement::SINGLE;
         let topology = Topology::fixed(&config.voters, &config.logs, placement).into();
-        // One node leads all logs, and there are no files to link.
+        // One node leads all logs, and there is no catalog and no file to link.
         let setup = Setup {
             balances_leaders: false,
+            awaits_catalog: false,
             link_share: None,
             ..Setup::default()
         };

@@ -38,7 +38,7 @@ pub struct Config {
 }
 
 /// How a shard runs. The default is what a node uses.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setup {
     /// The newest wire version that the shard speaks.
     pub wire_version: u8,
@@ -66,7 +66,7 @@ impl Default for Setup {
             has_short_turns: true,
             balances_leaders: true,
             awaits_founders: false,
-            awaits_catalog: false,
+            awaits_catalog: true,
             election_timeouts: Shard::ELECTION_TIMEOUTS,
             read_lease: Nanos(0),
             // The rest of a shared file stays in use. Flushes below 10 KiB have too much padding to qualify.

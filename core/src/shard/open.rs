@@ -94,6 +94,7 @@ impl Shard {
         let setup = Setup {
             wire_version: WIRE_VERSION,
             has_short_turns: false,
+            awaits_catalog: false,
             link_share: None,
             ..Setup::default()
         };

@@ -49,6 +49,8 @@ pub(crate) struct Node {
     pub(super) topology: Option<Arc<Topology>>,
     /// A real node's, unless a test changes it. Takes effect at the next start.
     pub(crate) setup: Setup,
+    /// Whether a start includes reading the catalog, which retention waits for.
+    pub(crate) reads_catalog: bool,
     /// `None` while the node is stopped.
     pub(crate) shard: Option<Shard>,
     pub(crate) now: Nanos,
@@ -121,6 +123,7 @@ impl Node {
             shape,
             topology: None,
             setup: Setup::default(),
+            reads_catalog: true,
             shard: None,
             now: Nanos(0),
             clock_error: None,
@@ -159,7 +162,11 @@ impl Node {
     /// Starts the process, after crashing it if it runs.
     pub(crate) fn start(&mut self) -> Result<(), OpenError> {
         self.crash();
-        self.shard = Some(self.open(&self.disk)?);
+        let mut shard = self.open(&self.disk)?;
+        if self.reads_catalog {
+            shard.step_event(self.now, Event::CatalogRead(0), &mut Effects::default());
+        }
+        self.shard = Some(shard);
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::gossip::is_label;
 use ringwood_core::id::ShardId;
-use ringwood_core::shard::{Config, Shape};
+use ringwood_core::shard::{self, Config, Shape};
 use rustix::process::Resource;
 
 use super::check::Checked;
@@ -31,6 +31,10 @@ use crate::transport::conn::Budget;
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeBuilder {
+    fn shard_setup(&self) -> shard::Setup {
+        (self.timing).setup(self.balances_leaders, self.layout.is_some())
+    }
+
     /// Recovers the journal, starts listening and connects to the peers. It blocks meanwhile, and raises the
     /// process's soft limit of open files to the hard limit.
     ///
@@ -56,6 +60,7 @@ impl NodeBuilder {
             retention,
             warnings,
         } = self.check_against(&founding)?;
+        let shard_setup = self.shard_setup();
         let shard_count = usize::from(topology.shard_count);
         let shares = self.memory.divide_or_least(shard_count);
         let cpus = self.cpus.unwrap_or_else(|| match shard_count {
@@ -127,8 +132,7 @@ impl NodeBuilder {
                 ..self.shape
             },
             timing: self.timing,
-            balances_leaders: self.balances_leaders,
-            awaits_founders: self.layout.is_some(),
+            setup: shard_setup,
             root: directory,
             calibration: calibration.clone(),
             ring: self.ring,
@@ -274,5 +278,16 @@ pub(crate) fn listen_on(address: SocketAddr) -> Result<Socket, StartError> {
             Err(IoError::AddressInUse) => return Err(StartError::PortInUse { address }),
             Err(error) => return Err(StartError::Listen { address, error }),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The simulator and the scripted tests start from `Setup::default`.
+    #[test]
+    fn a_node_without_options_has_the_default_setup() {
+        assert_eq!(Node::builder("").shard_setup(), shard::Setup::default());
     }
 }

@@ -7,7 +7,7 @@ use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::id::{NodeId, ShardId};
 use ringwood_core::placement::Placement;
 use ringwood_core::router::Router;
-use ringwood_core::shard::{Config, Shape, Shard};
+use ringwood_core::shard::{Config, Setup, Shape, Shard};
 use ringwood_core::topology::Topology;
 
 use super::cores::{self, core_count};
@@ -46,8 +46,7 @@ pub(crate) struct Plan {
     pub(crate) founding: Placement,
     pub(crate) shape: Shape,
     pub(crate) timing: Timing,
-    pub(crate) balances_leaders: bool,
-    pub(crate) awaits_founders: bool,
+    pub(crate) setup: Setup,
     pub(crate) root: Directory,
     pub(crate) calibration: Calibration,
     pub(crate) ring: RingOptions,
@@ -176,8 +175,7 @@ impl Plan {
             &self.founding,
             Arc::clone(&topology),
             self.shape,
-            self.timing
-                .setup(self.balances_leaders, self.awaits_founders),
+            self.setup,
             &mut read,
         );
         // A file that cannot be opened explains more than the recovery error that follows from it.

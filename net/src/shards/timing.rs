@@ -76,12 +76,11 @@ impl Timing {
         )
     }
 
-    pub(super) fn setup(&self, balances_leaders: bool, awaits_founders: bool) -> Setup {
+    pub(crate) fn setup(&self, balances_leaders: bool, awaits_founders: bool) -> Setup {
         let nanos = |span: Duration| Nanos(span.as_nanos() as u64);
         Setup {
             balances_leaders,
             awaits_founders,
-            awaits_catalog: true,
             election_timeouts: (nanos(self.election_min), nanos(self.election_max)),
             read_lease: nanos(self.read_lease),
             ..Setup::default()

@@ -5,6 +5,7 @@ use super::network::Party;
 use super::shared::SharedTask;
 use super::turn::Crashed;
 use crate::clocks::Clocks;
+use crate::id::Nanos;
 use crate::shard::{Event, Request};
 use crate::sim::check::trims;
 
@@ -19,7 +20,7 @@ impl World<'_> {
             | Event::Offer(..)
             | Event::Import(..) => None,
             Event::ReadCacheSize(_) => Some("it is sent only at the start, before any check"),
-            Event::CatalogRead(_) => Some("it ends the same pause of retention as a topology does"),
+            Event::CatalogRead(_) => Some("`read_catalog` passes it, without counting a step"),
             Event::Loaded(..) => Some("`Input::Loaded` has the same handler"),
             Event::CertificateExpired | Event::Rebalance => Some("it only hands leadership over"),
             Event::CannotLink => Some("it only selects copying, which a quarter of the seeds use"),
@@ -33,6 +34,16 @@ impl World<'_> {
         self.checked(node, |now, it| {
             it.shard.step_event(now, event, &mut it.effects)
         })
+    }
+
+    /// Ends the pause of retention that follows a start, or limits it to a topology that lags.
+    pub(super) fn read_catalog(&mut self, node: Party) {
+        let revision = (self.operator.as_ref()).map_or(0, |it| it.topology().access_revision);
+        let now = self.now;
+        let it = self.process(node);
+        it.catalog_at = Nanos(u64::MAX);
+        let event = Event::CatalogRead(revision);
+        (it.shard).step_event(it.clock.local(now), event, &mut it.effects);
     }
 
     pub(super) fn serve_requests(&mut self, node: Party) {

@@ -133,6 +133,8 @@ impl World<'_> {
         let router = Router::new(self.shard, self.placement.clone());
         let mut process = Process::new(self.now, shard, router, clock, &self.burst_swarm);
         process.crash_countdown = self.nodes[node].next_crash_countdown.take();
+        // Retention is checked once a second, so a third of the starts miss a check.
+        process.catalog_at = self.now.after(Nanos::from_millis(hash(seed) % 1_500));
         if self.services.is_some() {
             // Objects are dated.
             process.date_at = self.now;

@@ -111,6 +111,8 @@ pub(crate) struct Process {
     pub(crate) clock: Clock,
     /// When the process next reads the wall clock.
     pub(crate) date_at: Nanos,
+    /// When the process has read the catalog. Retention waits for that.
+    pub(super) catalog_at: Nanos,
     /// Crash after this many more steps and effects.
     pub(crate) crash_countdown: Option<u64>,
     /// During a graceful stop, the deadline for exiting even with work outstanding.
@@ -149,6 +151,7 @@ impl Process {
                 0 => Nanos(u64::MAX),
                 _ => now,
             },
+            catalog_at: now,
             crash_countdown: None,
             stop_by: None,
             is_exiting: false,

@@ -88,6 +88,9 @@ impl World<'_> {
             let date = trims::date(&self.swarm, node, now);
             self.step(node, Input::Date(date))?;
         }
+        if self.process(node).catalog_at <= now {
+            self.read_catalog(node);
+        }
         let mut inbox = std::mem::take(&mut self.process(node).inbox);
         self.shuffle_completions(&mut inbox);
         for arrival in inbox.drain(..) {

@@ -110,7 +110,7 @@ fn retention_waits_after_a_start_until_the_node_has_the_current_limits() {
     let mut cluster = Cluster::seeded(3, Shape::SMALL, 0);
     let log = cluster.create(&[0]);
     cluster.fill(log, 0..1);
-    cluster.nodes[0].setup.awaits_catalog = true;
+    cluster.nodes[0].reads_catalog = false;
     cluster.restart(0);
     let (bytes, seconds) = (None, Some(1));
     cluster.alter(log, |it, _| {
