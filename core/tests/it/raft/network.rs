@@ -3,11 +3,14 @@
 //! stop, and the group must recover.
 //!
 //! A failure prints its seed. `RINGWOOD_SEED=n cargo test raft` replays that seed, and
-//! `RINGWOOD_SEEDS=n` sets the number of seeds.
+//! `RINGWOOD_SEEDS=n` runs that many from there on.
+
+use std::ops::Range;
 
 use super::host::node;
 use super::operator::{self, Coverage};
 use super::world::{Counts, Event, MILLI, Options, Random, World};
+use crate::environment::{number, seeds};
 
 const SEED_COUNT: u64 = 700;
 
@@ -20,20 +23,19 @@ fn play(seed: u64) -> Counts {
     world.counts
 }
 
+fn single_seed() -> Option<u64> {
+    number("RINGWOOD_SEED").filter(|_| number("RINGWOOD_SEEDS").is_none())
+}
+
 #[test]
 fn random_faults_preserve_safety_and_the_group_recovers() {
-    if let Ok(seed) = std::env::var("RINGWOOD_SEED") {
-        let seed = seed.parse().expect("RINGWOOD_SEED is a number");
+    if let Some(seed) = single_seed() {
         println!("{:?}", World::new(seed).options);
         println!("{:?}", play(seed));
         return;
     }
     let mut total = Counts::default();
-    let wanted = std::env::var("RINGWOOD_SEEDS").ok();
-    let seed_count = wanted.map_or(SEED_COUNT, |count| {
-        count.parse().expect("a number of seeds")
-    });
-    for seed in 0..seed_count {
+    for seed in seeds(SEED_COUNT) {
         let counts = std::panic::catch_unwind(|| play(seed)).unwrap_or_else(|_| {
             panic!("seed {seed} failed: RINGWOOD_SEED={seed} runs it alone");
         });
@@ -68,17 +70,13 @@ fn a_leader_that_late_votes_elect_does_no_harm() {
 
 #[test]
 fn membership_changes_are_safe_and_finish() {
-    let number = |name| {
-        std::env::var(name)
-            .ok()
-            .map(|text| text.parse::<u64>().expect("a number"))
-    };
-    if let Some(seed) = number("RINGWOOD_SEED") {
+    if let Some(seed) = single_seed() {
         return println!("{:?}", operator::play(seed));
     }
     let mut total = Coverage::new();
     // A quarter as many seeds, because each takes longer.
-    for seed in 0..number("RINGWOOD_SEEDS").unwrap_or(SEED_COUNT) / 4 {
+    let Range { start, end } = seeds(SEED_COUNT);
+    for seed in start / 4..end / 4 {
         let coverage = std::panic::catch_unwind(|| operator::play(seed)).unwrap_or_else(|_| {
             panic!("seed {seed} failed: RINGWOOD_SEED={seed} runs it alone");
         });

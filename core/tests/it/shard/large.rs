@@ -282,9 +282,8 @@ fn retention_waits_for_an_upload_and_a_silent_client_delays_others_only_briefly(
 
 #[test]
 fn under_faults_each_record_is_whole_or_absent_and_stored_once() {
-    let seed_count = crate::environment::number("RINGWOOD_SEEDS").unwrap_or(3);
     let (mut large_count, mut unknown_count) = (0, 0);
-    for seed in 0..seed_count {
+    for seed in crate::environment::seeds(3) {
         println!("seed {seed}");
         let mut log = Log::new(seed);
         let group = log.group;

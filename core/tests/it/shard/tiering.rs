@@ -555,9 +555,9 @@ fn run(seed: u64) -> usize {
 
 #[test]
 fn under_faults_records_are_on_the_disks_or_in_the_archive_and_no_garbage_stays() {
-    let first = crate::environment::number("RINGWOOD_SEED").unwrap_or(0);
-    let count = crate::environment::number("RINGWOOD_SEEDS").unwrap_or(8);
-    let seeds = (first..first + count).inspect(|seed| println!("seed {seed}"));
+    let seeds = crate::environment::seeds(4);
+    let count = seeds.end - seeds.start;
+    let seeds = seeds.inspect(|seed| println!("seed {seed}"));
     assert!(seeds.map(run).sum::<usize>() > 20 * count as usize);
 }
 

@@ -341,9 +341,8 @@ impl World {
 
 #[test]
 fn readers_see_every_committed_transaction_whole_and_once_and_nothing_else() {
-    let count = crate::environment::number("RINGWOOD_SEEDS").unwrap_or(4);
     let mut outcomes = BTreeMap::<_, u32>::new();
-    for seed in 0..count {
+    for seed in crate::environment::seeds(4) {
         println!("seed {seed}");
         let mut world = World::new(seed);
         for _ in 0..3_000 {
