@@ -183,15 +183,21 @@ fn leases_users_and_kafka_offsets_of_0_1_1_are_kept() {
 
 #[tokio::test]
 async fn linked_segments_and_packs_of_0_1_1_open_whole() {
-    open_linked_segments_and_packs("0.1.1").await;
+    open_journal_files_and_packs("0.1.1", "log-1").await;
 }
 
 #[tokio::test]
 async fn linked_segments_and_packs_of_0_1_4_open_whole() {
-    open_linked_segments_and_packs("0.1.4").await;
+    open_journal_files_and_packs("0.1.4", "log-1").await;
 }
 
-async fn open_linked_segments_and_packs(version: &str) {
+#[tokio::test]
+async fn shared_files_and_packs_of_0_1_5_open_whole() {
+    open_journal_files_and_packs("0.1.5", "shared").await;
+}
+
+/// The release keeps the journal files that hold a busy log's blocks in `journal_folder`.
+async fn open_journal_files_and_packs(version: &str, journal_folder: &str) {
     let Some(old) = &release(version) else { return };
     let home = tempdir();
     let logs: Vec<_> = (0..1_000).map(|log| format!("log-{log}")).collect();
@@ -219,9 +225,9 @@ async fn open_linked_segments_and_packs(version: &str) {
     };
     let mut served = nodes.serve_all(old, "--spin never");
     let (client, mut ends) = (connect().await, vec![0; logs.len()]);
-    // One busy log gets a linked segment. Many quiet ones get packs.
+    // One busy log gets a linked segment or a shared file. Many quiet ones get packs.
     for (targets, folder, suffix) in [
-        (vec![0; 16], "log-1", ".journal"),
+        (vec![0; 16], journal_folder, ".journal"),
         (Vec::from_iter(1..logs.len()), "packs", ""),
     ] {
         let started = Instant::now();
@@ -239,7 +245,7 @@ async fn open_linked_segments_and_packs(version: &str) {
     }
     for (turn, (binary, upgrades)) in successors(old).into_iter().enumerate() {
         served.clear();
-        assert!(has_file("log-1", ".journal") && has_file("packs", ""));
+        assert!(has_file(journal_folder, ".journal") && has_file("packs", ""));
         served = nodes.serve_all(binary, "--spin never");
         if upgrades {
             nodes.run(current(), "cluster upgrade", "");

@@ -26,6 +26,11 @@ fn compacted_logs_open_transactions_and_backups_pass_between_0_1_4_and_this_rele
     pass_both_ways("0.1.4");
 }
 
+#[test]
+fn compacted_logs_open_transactions_and_backups_pass_between_0_1_5_and_this_release() {
+    pass_both_ways("0.1.5");
+}
+
 fn pass_both_ways(version: &str) {
     let Some(old) = &release(version) else { return };
     let (mut fleet, broker) = (

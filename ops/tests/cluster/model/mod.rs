@@ -139,7 +139,7 @@ impl Mix {
             disaster: odds(50) && backups,
             recreations: odds(50),
             member_changes: odds(30),
-            upgrade: odds(25).then_some([NEWEST, "0.1.2", NEWEST, "0.1.3"][seed as usize % 4]),
+            upgrade: odds(25).then_some([NEWEST, "0.1.2", "0.1.4", "0.1.3"][seed as usize % 4]),
             kills: odds(70),
             pauses: odds(50),
             full_disks: odds(30),
