@@ -61,6 +61,8 @@ def compare(binary: str, home: Path) -> None:
 def main() -> None:
     if len(sys.argv) not in (2, 3):
         sys.exit(__doc__)
+    if "NODES_LOCK_HELD" not in os.environ:
+        os.execv(Path(__file__).resolve().parents[1] / ".ci/alone", ["alone", sys.executable, *sys.orig_argv[1:]])
     binary, base = sys.argv[1], (sys.argv[2:] or ["/var/tmp"])[0]
     os.environ["RINGWOOD_ENDPOINTS"] = f"127.0.0.1:{PORT}"
     with tempfile.TemporaryDirectory(dir=base) as home:

@@ -11,6 +11,7 @@ if [[ ! -x ${1:-} || ! -d ${2:-} ]]; then
     echo "usage: $0 RINGWOOD_BINARY DIR [ROUNDS]" >&2
     exit 2
 fi
+[[ -v NODES_LOCK_HELD ]] || exec "$(dirname "$0")/../.ci/alone" "$0" "$@"
 ringwood=$1
 home=$(mktemp -d "$2/ringwood-polled.XXXXXX")
 trap 'jobs -p | xargs -r kill 2>/dev/null || true; wait; rm -rf "$home"' EXIT

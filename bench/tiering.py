@@ -131,6 +131,8 @@ def measure(it: Cluster) -> None:
 def main() -> None:
     if len(sys.argv) not in (2, 3):
         sys.exit(__doc__)
+    if "NODES_LOCK_HELD" not in os.environ:
+        os.execv(Path(__file__).resolve().parents[1] / ".ci/alone", ["alone", sys.executable, *sys.orig_argv[1:]])
     binary = os.path.abspath(sys.argv[1])
     os.environ.update(AWS_ACCESS_KEY_ID="id", AWS_SECRET_ACCESS_KEY="secret", AWS_ENDPOINT_URL=BUCKET.removesuffix("/bucket"))
     os.environ["RINGWOOD_ENDPOINTS"] = f"{HOST}:{PORT}"

@@ -204,6 +204,8 @@ def main() -> None:
     add("--trial", default=0.5, type=positive, metavar="SECONDS", help="for each of Aeron's nine settings and each load")
     add("--only-syncing", action="store_true", help="leave out the Aeron cluster that does not sync")
     args = parser.parse_args()
+    if "NODES_LOCK_HELD" not in os.environ:
+        os.execv(ROOT / ".ci/alone", ["alone", sys.executable, *sys.orig_argv[1:]])
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         with ExitStack() as stack:

@@ -146,6 +146,8 @@ def compare(args: argparse.Namespace, stack: ExitStack) -> None:
 
 def main() -> None:
     args = parse()
+    if "NODES_LOCK_HELD" not in os.environ:
+        os.execv(ROOT / ".ci/alone", ["alone", sys.executable, *sys.orig_argv[1:]])
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         with ExitStack() as stack:
