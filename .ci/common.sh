@@ -14,7 +14,7 @@ fi
 # Only `--dry-run` sets it.
 unset is_dry_run
 
-# Prints a command and runs it.
+# Prints a command, runs it, and prints its cost.
 step() {
     local quoted
     printf -v quoted '%q ' "$@"
@@ -22,7 +22,11 @@ step() {
         echo "${quoted% }"
     else
         printf '\n== %s(at %s s)\n' "$quoted" "$SECONDS"
-        "$@"
+        local TIMEFORMAT="-- %0R s, CPU %0U + %0S s: ${quoted//%/%%}"
+        # For .ci/test-program.
+        export STEP_RECORDS
+        STEP_RECORDS=${stage_records:-}/$(cksum <<<"$quoted" | cut -d ' ' -f 1)
+        time "$@"
     fi
 }
 

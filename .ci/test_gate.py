@@ -1,33 +1,112 @@
-"""Tests of the stage runner and of the inventory."""
+"""Tests of the stage runner, the selection of tests and campaigns, and the inventory."""
 
+import os
 import re
+import shutil
 import subprocess
+import tempfile
 import unittest
+from pathlib import Path
 
+from campaigns import TABLE, stalest
+from changed import ESSENTIAL, PAGES, STAGES, select
 from inventory import ROOT, Command, Target, problems
 
-SCRIPT = """
+SCRIPT = """#!/usr/bin/env bash
 set -euo pipefail
 export is_dry_run=inherited
 source .ci/common.sh
 source .ci/stages.sh
-all=(idle bad good)
+all=(idle bad good ${MORE:-})
 idle_stage=idle
+selector=--pick
+select_stages() { echo "chosen=($1) note='left out the rest'"; }
 stage_idle() { step false; }
 stage_bad() { step false; step echo unreachable; }
 stage_good() { step sleep 0.5; }
 stage_interrupted() { kill -TERM $$; sleep 20; echo unreachable; }
-run_stages gate "$@"
+stage_busy_a() { step sh -c 'ulimit -t 2; while :; do :; done' || true; }
+stage_busy_b() { step flock --nonblock --conflict-exit-code 0 "$NODES_LOCK" false; }
+stage_tests() { step .ci/test-program "$target/deps/sample"; }
+run_stages "$0" "$@"
+"""
+
+# Each test notes that it has run. `flaky` fails unless FIXED is set, and its name contains that of another.
+SAMPLE = """
+fn note(name: &str) { println!("ran {name}."); }
+#[test] fn fla() { note("fla") }
+#[test] fn flaky() { note("flaky"); assert!(std::env::var("FIXED").is_ok()) }
+#[test] fn slow() { note("slow"); std::thread::sleep(std::time::Duration::from_secs(1)) }
+#[test] #[ignore = "a reason"] fn never() { note("never") }
 """
 
 
-class Stages(unittest.TestCase):
-    def check(self, arguments, code, results):
-        command = ["bash", "-c", SCRIPT, "gate", *arguments.split()]
-        done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True)
-        rows = re.findall(r"^(\w+) +(\w+) +[\d-]+ s  gate \1$", done.stdout, re.MULTILINE)
+class Sandbox(unittest.TestCase):
+    """Has a build folder and a lock of its own."""
+
+    def setUp(self):
+        self.home = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.env = {**os.environ, "CARGO_TARGET_DIR": str(self.home), "NODES_LOCK": str(self.home / "lock")}
+        for name in ("NODES_LOCK_HELD", "UNAFFECTED_PACKAGES"):
+            self.env.pop(name, None)
+
+    def call(self, *command, cwd=ROOT, **env):
+        return subprocess.run(command, cwd=cwd, env=self.env | env, check=False, capture_output=True, text=True)
+
+
+class Stages(Sandbox):
+    def check(self, arguments, code, results, **env):
+        script = self.home / "gate"
+        script.write_text(SCRIPT)
+        script.chmod(0o755)
+        done = self.call(script, *arguments.split(), **env)
+        rows = re.findall(r"^(\w+) +(\w+) +[\d-]+ s  \S*gate \1$", done.stdout, re.MULTILINE)
         self.assertEqual((done.returncode, ", ".join(map(" ".join, rows))), (code, results), done)
         return done.stdout + done.stderr
+
+    def check_tests(self, arguments, code, results, **env):
+        """Returns the tests that have run, and the output."""
+        program = self.home / "deps/sample"
+        if not program.exists():
+            program.parent.mkdir()
+            subprocess.run(["rustc", "--test", "-o", program, "-"], input=SAMPLE, text=True, check=True)
+        output = self.check(arguments, code, results, MORE="tests", RUST_TEST_NOCAPTURE="1", RUST_BACKTRACE="0", **env)
+        return sorted(re.findall(r"ran (\w+)\.", output)), output
+
+    def test_failed_repeats_only_the_tests_that_have_not_passed(self):
+        self.assertEqual(self.check_tests("good tests", 1, "good passed, tests FAILED")[0], ["fla", "flaky", "slow"])
+        self.assertEqual(self.check_tests("--failed", 1, "tests FAILED")[0], ["flaky"])
+        ran, output = self.check_tests("--failed", 0, "tests passed", FIXED="1")
+        self.assertEqual(ran, ["flaky"])
+        self.assertIn("have not passed: flaky\n", output)
+        self.assertIn("last run: nothing", self.check("--failed", 0, ""))
+        self.assertEqual(len(self.check_tests("tests", 0, "tests passed", FIXED="1")[0]), 3)
+
+    def test_failed_needs_an_earlier_run_and_no_stages(self):
+        self.assertIn("no earlier run", self.check("--failed", 2, ""))
+        self.assertIn("selects the stages itself", self.check("--failed good", 2, ""))
+
+    def test_the_longest_test_comes_first(self):
+        self.assertRegex(self.check_tests("tests", 1, "tests FAILED")[1], r"time  test\n +[1-9]\d* s  slow\n +\d+ s  fla")
+
+    def test_unaffected_packages_are_left_out(self):
+        self.env["UNAFFECTED_PACKAGES"] = "p-a p-b"
+        self.assertEqual(self.check_tests("tests", 0, "tests passed", CARGO_PKG_NAME="p-b")[0], [])
+        self.assertEqual(len(self.check_tests("tests", 1, "tests FAILED", CARGO_PKG_NAME="p")[0]), 3)
+
+    def test_each_step_has_its_cpu_time(self):
+        output = self.check("good bad busy_a", 1, "good passed, bad FAILED, busy_a passed", MORE="busy_a")
+        self.assertRegex(output, r" 0 s  good: sleep 0.5\n.* 0 s  bad: false\n.* [12] s  busy_a: sh")
+
+    def test_a_run_holds_the_lock(self):
+        self.check("busy_b", 0, "busy_b passed", MORE="busy_b")
+
+    def test_a_name_selects_its_pieces(self):
+        self.assertEqual(self.check("--dry-run busy", 0, "", MORE="busy_b").count("flock"), 1)
+        self.check("bus", 2, "", MORE="busy_b")
+
+    def test_a_selection_says_what_it_left_out(self):
+        self.assertIn("left out the rest", self.check("--pick good", 0, "good passed").partition("CPU  step")[2])
 
     def test_a_failure_ends_its_stage_and_not_the_run(self):
         self.assertNotIn("unreachable", self.check("", 1, "idle FAILED, bad FAILED, good passed"))
@@ -46,11 +125,87 @@ class Stages(unittest.TestCase):
         self.assertIn("unknown stage 'god'", self.check("good god", 2, ""))
 
     def test_an_interrupted_run_shows_what_is_left(self):
-        output = self.check("good interrupted bad", 130, "good passed, interrupted unfinished, bad unfinished")
+        results = "good passed, interrupted unfinished, bad unfinished"
+        output = self.check("good interrupted bad", 130, results, MORE="interrupted")
         self.assertNotIn("unreachable", output)
 
     def test_a_dry_run_only_prints(self):
         self.assertEqual(self.check("--dry-run bad", 0, ""), "false\necho unreachable\n")
+
+
+class Lock(Sandbox):
+    def test_a_second_command_waits_and_a_nested_one_does_not(self):
+        first = [".ci/alone", ".ci/alone", "sh", "-c", "echo; read line"]
+        pipes = {"cwd": ROOT, "env": self.env, "text": True, "stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with subprocess.Popen(first, **pipes) as holder:
+            holder.stdout.readline()
+            waiter = self.call("timeout", "3", ".ci/alone", "true")
+        self.assertEqual((waiter.returncode, waiter.stderr[:7]), (124, "waiting"))
+        self.assertEqual(self.call(".ci/alone", "true").returncode, 0)
+
+
+class Changed(unittest.TestCase):
+    def select(self, *paths):
+        return select(paths, {"backup", "leases", "plans"})
+
+    def test_source_selects_its_users_and_its_cluster_tests(self):
+        chosen = self.select("ops/lib/src/backup/mod.rs")
+        self.assertEqual(chosen.stages, {"lint", "quick", "cluster", "clients"})
+        self.assertEqual(chosen.packages, {"ringwood-ops", "ringwood"})
+        self.assertEqual(chosen.filters, ESSENTIAL | {"backup::"})
+        self.assertIn("leases::", self.select("core/src/lease/mod.rs").filters)
+        self.assertIn("faults", self.select("core/src/raft/mod.rs").stages)
+
+    def test_a_test_selects_only_its_package(self):
+        chosen = self.select("core/tests/it/seeds.rs")
+        self.assertEqual((chosen.stages, chosen.packages), ({"lint", "quick"}, {"ringwood-core"}))
+        chosen = self.select("ops/tests/cluster/plans.rs")
+        self.assertEqual((chosen.stages, chosen.filters), ({"lint", "cluster"}, {"plans::"}))
+
+    def test_a_page_selects_tests_only_if_they_read_it(self):
+        self.assertEqual(self.select("docs/use/guarantees.md", "CHANGELOG.md").stages, {"lint"})
+        self.assertEqual(self.select("docs/use/embedding.md").packages, {"ringwood-net"})
+        self.assertEqual([it for it in PAGES if not (ROOT / it).exists()], [])
+
+    def test_shared_and_unknown_files_select_everything(self):
+        for path in ("Cargo.lock", "net/Cargo.toml", ".ci/run", "net/testing/src/lib.rs", "new/file"):
+            self.assertIsNone(self.select("docs/a.md", path), path)
+
+    def test_it_knows_the_stages_of_the_gate(self):
+        self.assertIn(f"\nall=({' '.join(STAGES)})\n", (ROOT / ".ci/run").read_text())
+
+
+class Campaigns(Sandbox):
+    def test_the_stalest_that_fit_are_chosen(self):
+        rows = [("new", "2030-02", "60"), ("old", "2030-01", "900"), ("never", "-", "-")]
+        rows = [dict(zip(("campaign", "passed", "seconds"), it, strict=True)) for it in rows]
+        chosen = [stalest(rows, 60 * it) for it in (5, 16, 20, 36)]
+        self.assertEqual(chosen, [["new"], ["old", "new"], ["never"], ["never", "old", "new"]])
+
+    def test_each_campaign_has_a_row(self):
+        functions = set(re.findall(r"^stage_(\w+)\(", (ROOT / ".ci/soak").read_text(), re.MULTILINE))
+        self.assertLessEqual(functions, {it.split("\t")[0] for it in TABLE.read_text().splitlines()})
+
+    def test_only_a_pass_of_a_commit_is_recorded_and_moves_the_seeds_on(self):
+        clone = self.home / "clone"
+        shutil.copytree(ROOT / ".ci", clone / ".ci")
+        table = clone / ".ci" / TABLE.name
+        table.write_text("campaign\tcommit\tpassed\tseconds\tnext_seed\nseeds_large\t-\t-\t-\t7\n")
+        commit = "git init -q && git add . && git -c user.name=n -c user.email=e commit -qm m && git rev-parse --short=8 @"
+        head = self.call("sh", "-c", commit, cwd=clone).stdout.strip()
+        (self.home / "cargo").write_text('#!/bin/sh\necho "from $RINGWOOD_SEED."; exit $CODE')
+        (self.home / "cargo").chmod(0o755)
+
+        def run(code):
+            done = self.call(".ci/soak", "--for", "20min", cwd=clone, CODE=code, PATH=f"{self.home}:{os.environ['PATH']}")
+            row = table.read_text().splitlines()[1].split("\t")
+            return re.findall(r"from (\d+)\.", done.stdout), row[1], row[4]
+
+        self.assertEqual(run("1"), (["7"], "-", "7"))
+        self.assertEqual(run("0"), (["7"], head, "207"))
+        self.assertEqual(run("0"), (["207"], head, "407"))
+        (clone / "edit").touch()
+        self.assertEqual(run("0"), (["407"], head, "407"))
 
 
 class Inventory(unittest.TestCase):
