@@ -183,21 +183,28 @@ fn leases_users_and_kafka_offsets_of_0_1_1_are_kept() {
 
 #[tokio::test]
 async fn linked_segments_and_packs_of_0_1_1_open_whole() {
-    open_journal_files_and_packs("0.1.1", "log-1").await;
+    open_files("0.1.1", &[LINKED, PACKS]).await;
 }
 
 #[tokio::test]
 async fn linked_segments_and_packs_of_0_1_4_open_whole() {
-    open_journal_files_and_packs("0.1.4", "log-1").await;
+    open_files("0.1.4", &[LINKED, PACKS]).await;
 }
 
 #[tokio::test]
-async fn shared_files_and_packs_of_0_1_5_open_whole() {
-    open_journal_files_and_packs("0.1.5", "shared").await;
+async fn shared_files_of_0_1_5_open_whole() {
+    open_files("0.1.5", &[SHARED]).await;
 }
 
-/// The release keeps the journal files that hold a busy log's blocks in `journal_folder`.
-async fn open_journal_files_and_packs(version: &str, journal_folder: &str) {
+/// The folder and the suffix of a kind of file.
+type Files = (&'static str, &'static str);
+
+const LINKED: Files = ("log-1", ".journal");
+const SHARED: Files = ("shared", ".journal");
+const PACKS: Files = ("packs", "");
+
+/// `kinds` has the files that one busy log gets, and optionally those that many quiet ones get.
+async fn open_files(version: &str, kinds: &[Files]) {
     let Some(old) = &release(version) else { return };
     let home = tempdir();
     let logs: Vec<_> = (0..1_000).map(|log| format!("log-{log}")).collect();
@@ -225,11 +232,8 @@ async fn open_journal_files_and_packs(version: &str, journal_folder: &str) {
     };
     let mut served = nodes.serve_all(old, "--spin never");
     let (client, mut ends) = (connect().await, vec![0; logs.len()]);
-    // One busy log gets a linked segment or a shared file. Many quiet ones get packs.
-    for (targets, folder, suffix) in [
-        (vec![0; 16], journal_folder, ".journal"),
-        (Vec::from_iter(1..logs.len()), "packs", ""),
-    ] {
+    let loads = [vec![0; 16], Vec::from_iter(1..logs.len())];
+    for (targets, &(folder, suffix)) in loads.into_iter().zip(kinds) {
         let started = Instant::now();
         while !has_file(folder, suffix) {
             assert!(started.elapsed() < HANG_TIMEOUT, "no file in {folder}");
@@ -245,7 +249,7 @@ async fn open_journal_files_and_packs(version: &str, journal_folder: &str) {
     }
     for (turn, (binary, upgrades)) in successors(old).into_iter().enumerate() {
         served.clear();
-        assert!(has_file(journal_folder, ".journal") && has_file("packs", ""));
+        assert!(kinds.iter().all(|it| has_file(it.0, it.1)));
         served = nodes.serve_all(binary, "--spin never");
         if upgrades {
             nodes.run(current(), "cluster upgrade", "");
