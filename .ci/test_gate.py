@@ -102,11 +102,11 @@ class Stages(Sandbox):
         self.check("busy_b", 0, "busy_b passed", MORE="busy_b")
 
     def test_a_name_selects_its_pieces(self):
-        self.assertEqual(self.check("--dry-run busy", 0, "", MORE="busy_b").count("flock"), 1)
+        self.assertRegex(self.check("--dry-run busy", 0, "", MORE="busy_a busy_b"), r"^sh .*\nflock .*\n$")
         self.check("bus", 2, "", MORE="busy_b")
 
     def test_a_selection_says_what_it_left_out(self):
-        self.assertIn("left out the rest", self.check("--pick good", 0, "good passed").partition("CPU  step")[2])
+        self.assertIn("left out the rest\n\nstage ", self.check("--pick good", 0, "good passed"))
 
     def test_a_failure_ends_its_stage_and_not_the_run(self):
         self.assertNotIn("unreachable", self.check("", 1, "idle FAILED, bad FAILED, good passed"))
