@@ -233,6 +233,14 @@ UncommittedFenceIgnored,
     SpansSurviveReplacement,
     /// A shared file is deleted before its live spans are copied into their segments.
     SharedFileDeletedBeforeCopy,
+    /// A reply continues with cached blocks that are not committed.
+    CacheServesUncommitted,
+    /// Blocks enter the cache's index before they commit, and stay when they are truncated.
+    CacheKeepsTruncated,
+    /// The cache keeps trimmed blocks, and a fetch asks it before it checks the log's start.
+    CacheServesTrimmed,
+    /// Once a log's slabs are reused, a lookup finds the blocks of the next log.
+    CacheServesOtherLog,
 }
 
 #[cfg(feature = "bugs")]

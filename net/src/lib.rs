@@ -69,6 +69,8 @@ pub mod disk;
 mod event_loop;
 pub mod failure;
 pub mod gossip;
+#[doc(hidden)]
+pub mod memory;
 pub mod node;
 mod notices;
 mod pipe;

@@ -281,6 +281,8 @@ impl Cluster {
         while let Some(request) = node.shard.take_request() {
             match request {
                 Request::Share(_) => unreachable!("the setup shares no file"),
+                // The cache does not grow, as if it were full.
+                Request::AllocateSlab(_) | Request::FreeSlab(_) => {}
                 Request::Report(_) | Request::Clocks(_) | Request::Leadership(..) => {}
                 Request::Expand(..)
                 | Request::ColdRead(_)

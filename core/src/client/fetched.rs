@@ -89,6 +89,15 @@ impl FetchedBlocks {
         self.slices.iter().map(Bytes::len).sum()
     }
 
+    /// Copies the blocks if they are slices of a shard's cache.
+    #[must_use]
+    pub fn into_owned(mut self) -> Self {
+        if self.is_verified {
+            self.slices = InlineVec::from_iter([self.slices.concat().into()]);
+        }
+        self
+    }
+
     /// What must be fetched before the records can be read. A stub is alone in its reply.
     #[must_use]
     pub fn fragments(&self) -> Option<Fragments> {

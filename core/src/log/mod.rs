@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | [`block`] | encoding of a Raft entry |
 //! | [`journal`] | the write-ahead log. A *flush* is a write batch on disk; names in the code call the batch in memory a `run` |
+//! | `cache` | the memory of write batches and disk reads, and the committed blocks in it |
 //! | [`recovery`] | reading the journal after a restart or corruption |
 //! | [`segment`] | per-log files of committed blocks |
 //! | `state` | per-log state derived from blocks: [`tail`], [`trims`], [`producers`] |
@@ -14,6 +15,7 @@
 //! | [`offline`] | inspecting and rebuilding the files of a stopped node |
 
 pub mod block;
+pub(crate) mod cache;
 pub mod journal;
 mod meta;
 pub mod offline;

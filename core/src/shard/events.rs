@@ -82,7 +82,7 @@ impl Shard {
                 self.repair().on_corrupt_segment(slot, number, byte)
             }
             StorageEvent::Reset => {
-                self.reader.uncache(slot);
+                self.reader().uncache(slot);
                 self.repair.on_reset(slot);
                 self.requests.on_reset(slot);
             }

@@ -4,10 +4,12 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::upkeep::Need;
-use super::{ColdRead, ColdResult, DeferredReply, Effects, LoadId, ReadBuffer, Shard, Share};
+use super::{
+    ColdRead, ColdResult, DeferredReply, Effects, LoadId, ReadBuffer, Shard, Share, Slab, SpanPart,
+};
 use crate::archive::{Import, ImportError, Imported, Offer};
 use crate::clocks::Clocks;
 use crate::frame::code::RefusedReason;
@@ -22,8 +24,14 @@ use crate::topology::{Report, Topology};
 pub enum Event<'a> {
     /// A version 2 message on an accepted connection.
     Message(ConnectionId, &'a v2::Message),
-    /// Like `Input::Loaded`, for a result in several slices or in larger buffers.
+    /// Like `Input::Loaded`, for a result in several slices.
     Loaded(LoadId, &'a ReadBuffer),
+    /// The results of some requests of a joint read, and the valid blocks in them.
+    SpansRead(&'a [Bytes], &'a [SpanPart]),
+    /// A joint read has ended, and this fetch's read was left to it.
+    LoadSkipped(LoadId),
+    /// Answers [`Request::AllocateSlab`].
+    Slab(Slab),
     /// A peer has refused a link, with this code and text. The host has closed the link.
     LinkRefused(NodeId, Lane, Option<RefusedReason>, &'a str),
     /// A topology that the node has stored durably.
@@ -36,7 +44,7 @@ pub enum Event<'a> {
     CertificateExpired,
     /// Balance leaders at once, including logs that were transferred explicitly.
     Rebalance,
-    /// A new limit for the read cache, which starts at `Shape::read_cache_size_min`.
+    /// A new limit for the cache beyond its window. It starts at `Shape::read_cache_size_min`.
     ReadCacheSize(usize),
     /// The file system cannot link journal files, so all segments are copied from now on.
     CannotLink,
@@ -63,6 +71,10 @@ pub enum Request {
     ColdRead(Box<ColdRead>),
     /// The result of an [`Event::Import`]. Each has one, in order.
     Imported(Result<Imported, ImportError>),
+    /// Allocate a slab of this size and its pages, on another thread.
+    AllocateSlab(usize),
+    /// Return this slab's pages to the kernel, on another thread.
+    FreeSlab(Slab),
     /// Make a journal file a shared file.
     Share(Share),
     /// Pass this on to the catalog.
@@ -86,6 +98,7 @@ impl Shard {
         let need = match event {
             Event::Message(_, v2::Message::FollowerTimes(_))
             | Event::ReadCacheSize(_)
+            | Event::Slab(_)
             | Event::CannotLink
             | Event::SharedUsage(_)
             | Event::Expanded(..)
@@ -110,6 +123,11 @@ impl Shard {
         }
     }
 
+    /// The cache's memory for a disk read of `size` bytes, if it has room. Only reads for fetches belong there.
+    pub fn read_memory(&mut self, size: usize) -> Option<BytesMut> {
+        self.replicas.journal.cache.read_memory(size)
+    }
+
     fn on_event(&mut self, event: Event<'_>) {
         match event {
             Event::Message(connection, message) => self.on_v2(connection, message),
@@ -131,7 +149,15 @@ impl Shard {
                 self.replication.balancer.force(self.cx.now);
                 self.cx.deadline = self.cx.now;
             }
-            Event::ReadCacheSize(size) => self.reader.set_cache_limit(size),
+            Event::ReadCacheSize(size) => self.replicas.journal.cache.set_limit(size),
+            Event::Slab(slab) => self.replicas.journal.cache.add_slab(slab),
+            Event::LoadSkipped(load) => self.reader().on_load_skipped(load),
+            Event::SpansRead(reads, parts) => {
+                self.cx.counters.read_disk_requests += reads.len() as u64;
+                self.cx.counters.read_disk_bytes +=
+                    reads.iter().map(|it| it.len() as u64).sum::<u64>();
+                parts.iter().for_each(|it| self.reader().on_span_read(it));
+            }
             Event::CannotLink => self.storage.set_sharing(None, 0),
             Event::SharedUsage(usage) => self.cx.counters.shared = usage,
             Event::Expanded(reply, blocks) => {

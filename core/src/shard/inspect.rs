@@ -7,6 +7,17 @@ use crate::log::HardState;
 use crate::raft::{Raft, Timeouts};
 
 impl Shard {
+    /// Moves the result of a fetch's read to where a node would have read it.
+    #[doc(hidden)]
+    pub fn place_read(&mut self, load: super::LoadId, bytes: bytes::Bytes) -> bytes::Bytes {
+        let is_wanted = self.reader.is_fill(load) && !bytes.is_empty();
+        let Some(mut memory) = is_wanted.then(|| self.read_memory(bytes.len())).flatten() else {
+            return bytes;
+        };
+        memory.extend_from_slice(&bytes);
+        memory.freeze()
+    }
+
     #[doc(hidden)]
     pub fn rafts(&self) -> impl Iterator<Item = &Raft> + Clone {
         self.replicas.groups.iter().map(|group| group.raft())
@@ -112,7 +123,7 @@ impl Shard {
         let replica_count = self.rafts().map(|raft| raft.voters().len()).sum();
         self.replicas.assert_invariants();
         self.peers.assert_invariants();
-        self.reader.assert_invariants(&self.replicas, replica_count);
+        self.reader.assert_invariants(replica_count);
         self.storage.assert_invariants();
         self.requests.assert_invariants();
         self.transfer.assert_invariants();

@@ -88,7 +88,8 @@ impl Shard {
         self.cx.shape = self.cx.shape.for_logs(self.replicas.groups.len());
         self.replicas
             .journal
-            .raise_arena_count(self.cx.shape.arena_count);
+            .cache
+            .raise_window(self.cx.shape.arena_count);
         self.storage.resize(&self.cx.shape);
     }
 
@@ -158,7 +159,7 @@ impl Shard {
         self.transfer().remove_group(slot);
         self.requests.remove_group(slot);
         self.storage.remove_group(slot, next);
-        self.reader.uncache(slot);
+        self.reader().uncache(slot);
         self.replicas.remove_group(slot);
     }
 

@@ -52,6 +52,8 @@ mod transfer;
 mod turn;
 mod upkeep;
 
+#[doc(hidden)]
+pub use crate::log::cache::Slab;
 #[doc(inline)]
 pub use crate::topology::{LogName, Retention, Voter};
 pub use config::{Config, WIRE_VERSION, directory_tag};
@@ -65,7 +67,7 @@ pub use open::OpenError;
 #[doc(hidden)]
 pub use query::Query;
 #[doc(hidden)]
-pub use reader::ReadBuffer;
+pub use reader::{ReadBuffer, SpanPart};
 #[doc(hidden)]
 pub use requests::{ColdRead, ColdResult, DeferredReply};
 pub use shape::Shape;
@@ -137,7 +139,7 @@ impl Shard {
         self.shutdown == Shutdown::Done && self.storage.marker.is_settled()
     }
 
-    /// The write buffers allocated so far. They do not move while the shard exists.
+    /// The write buffers that a host may register. They do not move while the shard exists.
     pub fn memory(&self) -> impl Iterator<Item = Region> + Clone {
         let journal = self.replicas.journal.memory();
         journal.iter().chain(self.storage.memory()).copied()

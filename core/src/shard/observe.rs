@@ -136,7 +136,7 @@ impl Shard {
         Observation {
             topology: Arc::clone(&self.cx.topology),
             counters: self.cx.counters,
-            read_cache: self.reader.cache_usage(),
+            read_cache: self.query().cache_usage(),
             append_latency: self.cx.stages.total,
             slow_append_time: self.cx.stages.slow_time,
             stages: self.cx.stages.histograms(),

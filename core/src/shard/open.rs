@@ -178,6 +178,7 @@ impl Shard {
         let generation = journal.life();
         let mut journal =
             Journal::open_in(journal, Arenas::new(shape.arena_size, shape.arena_count));
+        journal.cache.set_limit(shape.read_cache_size_min());
         journal.limit_writes(shape.journal_writes_max);
         if !bugs::is_on(Bug::CatalogWithoutReserve) {
             journal.prioritize(CATALOG);
@@ -187,7 +188,7 @@ impl Shard {
             cx: Context::new(now, config, Arc::clone(&topology), shape),
             replicas: ReplicasState::new(now, journal, Quiescence::new(now, generation)),
             peers: PeersState::new(now, handshake, identities, cluster_identity),
-            reader: ReaderState::new(shape.read_cache_size_min()),
+            reader: ReaderState::default(),
             storage: StorageState::new(&shape, marker),
             requests: RequestsState::default(),
             transfer: TransferState::new(now, generation),

@@ -1,5 +1,7 @@
 //! What a host may read from a shard. Nothing here changes the shard.
 
+use super::LoadId;
+use super::common::ReadCacheUsage;
 use super::observe::{Election, Timings};
 use super::{Shard, storage};
 use crate::archive::Tier;
@@ -21,6 +23,23 @@ impl<'a> Query<'a> {
     /// Whether this shard keeps a replica of the log.
     pub fn has_replica(self, group: GroupId) -> bool {
         self.0.replicas.groups.find(group).is_some()
+    }
+
+    /// The cache beyond its window.
+    pub fn cache_usage(self) -> ReadCacheUsage {
+        let [bytes, held_bytes, limit_bytes, evicted_bytes] = self.0.replicas.journal.cache.usage();
+        ReadCacheUsage {
+            bytes,
+            held_bytes,
+            limit_bytes,
+            evicted_bytes,
+        }
+    }
+
+    /// If a read is for a fetch, and so belongs in the cache: the cache's room for such reads.
+    pub fn read_capacity(self, load: LoadId) -> Option<usize> {
+        let is_fill = self.0.reader.is_fill(load);
+        is_fill.then(|| self.0.replicas.journal.cache.read_capacity())
     }
 
     /// The number of logs on this shard; 0 while the cluster still writes the formats of 0.1.0.

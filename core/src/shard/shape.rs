@@ -196,9 +196,8 @@ impl Shape {
         16 << self.segment_read_size.ilog2()
     }
 
-    /// The size of a copy out of the write cache, and of a client's read in an unindexed part of a segment
-    /// while the journal is busy.
-    pub(super) fn piece_size(&self) -> usize {
+    /// The size of a client's read in an unindexed part of a segment while the journal is busy.
+    pub(super) fn busy_read_size(&self) -> usize {
         (self.segment_read_size / 4).next_multiple_of(SECTOR_SIZE)
     }
 

@@ -267,7 +267,7 @@ impl Shard {
     fn next_deadline(&mut self) -> Nanos {
         let groups = self.settle_groups().min(self.peers.liveness.deadline());
         let others = earliest([
-            self.reader().deadline(),
+            self.reader().read_ahead_deadline(),
             self.storage.deadline(),
             self.requests.deadline(),
             self.gathers_until,

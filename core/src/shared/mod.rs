@@ -17,6 +17,7 @@
 //! same code.
 
 mod disk;
+mod joint;
 mod lookup;
 mod space;
 
@@ -30,6 +31,7 @@ use crate::log::segment::span::{Segment, SpanList};
 pub use crate::log::segment::span::{Span, Usage};
 pub use disk::{Found, Name, ReadDisk, WriteDisk};
 use disk::{copy, read_list};
+pub use joint::{Announcements, JointRead};
 use lookup::Lookup;
 pub use lookup::{Spans, fill};
 use space::Space;

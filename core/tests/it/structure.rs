@@ -27,7 +27,7 @@ const NET: &[&str] = &[
     "client disk transport",
     "security",
     "notices pipe text threading",
-    "ring",
+    "memory ring",
     "clock",
 ];
 const KAFKA: &[&str] = &[

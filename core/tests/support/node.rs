@@ -13,7 +13,7 @@ use ringwood_core::placement::Placement;
 use ringwood_core::shard::observe::Observation;
 use ringwood_core::shard::{
     ColdRead, Config, Effect, Effects, Event, Input, LogName, OpenError, Outgoing, Query, Request,
-    Setup, Shape, Shard, Share, Source, Voter, WIRE_VERSION, directory_tag,
+    Setup, Shape, Shard, Share, Slab, Source, Voter, WIRE_VERSION, directory_tag,
 };
 use ringwood_core::topology::{Level, Report, Topology};
 
@@ -65,6 +65,10 @@ pub(crate) struct Node {
     /// After this many more segment reads, the next is performed but its completion is held back.
     pub(crate) hold_read_after: Option<usize>,
     pub(super) held_read: Option<Input<'static>>,
+    /// The slabs that the host has allocated, less those that it has freed.
+    pub(crate) slab_count: isize,
+    /// If it is set, the client keeps the slices of its replies here, as a stalled connection would.
+    pub(crate) held_slices: Option<Vec<Bytes>>,
     /// Frames for the next turn.
     pub(crate) inbox: Vec<(ConnectionId, Bytes)>,
     /// Frames for peers.
@@ -133,6 +137,8 @@ impl Node {
             pending: VecDeque::new(),
             hold_read_after: None,
             held_read: None,
+            slab_count: 0,
+            held_slices: None,
             inbox: Vec::new(),
             outbox: Vec::new(),
             client: Client::default(),
@@ -282,6 +288,11 @@ impl Node {
                     let event = Event::Expanded(reply, Some(expansion.run()));
                     shard.step_event(self.now, event, &mut effects);
                 }
+                Request::AllocateSlab(size) => {
+                    self.slab_count += 1;
+                    shard.step_event(self.now, Event::Slab(Slab::new(size)), &mut effects)
+                }
+                Request::FreeSlab(_) => self.slab_count -= 1,
                 Request::ColdRead(read) => self.cold_reads.push_back(*read),
                 Request::Share(share) => {
                     let (group, number) = share.spans[0].segment;
@@ -315,7 +326,12 @@ impl Node {
             Effect::Reply {
                 connection, frame, ..
             } => match connection {
-                CLIENT => self.client.receive(join(frame)),
+                CLIENT => {
+                    if let Some(held) = &mut self.held_slices {
+                        held.extend(frame.payload.iter().cloned());
+                    }
+                    self.client.receive(join(frame))
+                }
                 _ if self.closed.contains(&connection) => {}
                 _ => self
                     .replies
@@ -349,6 +365,10 @@ impl Node {
                 // The read has not completed, so it is not counted.
                 self.disk.segment_read_size = read_size;
                 self.held_read = Some(completion);
+            }
+            Some(Input::Loaded { load, bytes }) => {
+                let bytes = self.call(|shard, _, _| shard.place_read(load, bytes));
+                self.step(Input::Loaded { load, bytes })
             }
             Some(completion) => self.step(completion),
             None => {}

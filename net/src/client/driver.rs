@@ -40,7 +40,8 @@ const PASS_COUNT: usize = 16;
 /// The recipient of a token's result.
 enum Waiter {
     Batch(Arc<LogQueue>, Box<Filling>),
-    Fetch(oneshot::Sender<Result<FetchedBlocks, Failed>>),
+    /// With whether the blocks may stay in the node's cache.
+    Fetch(oneshot::Sender<Result<FetchedBlocks, Failed>>, bool),
     Transfer(oneshot::Sender<Result<(), Failed>>),
     Trim(oneshot::Sender<Result<Offset, Failed>>),
     Survey(oneshot::Sender<Vec<NodeReport>>),
@@ -150,6 +151,7 @@ impl Driver {
                     request,
                     isolation,
                     fails_fast,
+                    borrows,
                     answer,
                 } => {
                     let (now, effects) = (clock::now(), &mut self.effects);
@@ -158,7 +160,7 @@ impl Driver {
                     if fails_fast {
                         self.core.fail_fast(group, token);
                     }
-                    (Waiter::Fetch(answer), Input::Tick)
+                    (Waiter::Fetch(answer, borrows), Input::Tick)
                 }
                 Command::Transfer { group, to, answer } => (
                     Waiter::Transfer(answer),
@@ -369,7 +371,8 @@ impl Driver {
                 // A send fails only if the caller has dropped the request.
                 Effect::Fetched { token, result } => {
                     let result = result.map(|fetched| self.effects.take_blocks(token, fetched));
-                    if let Some(Waiter::Fetch(answer)) = self.waiters.remove(&token) {
+                    if let Some(Waiter::Fetch(answer, borrows)) = self.waiters.remove(&token) {
+                        let result = result.map(|it| if borrows { it } else { it.into_owned() });
                         let _ = answer.send(result.map_err(failed));
                     }
                 }

@@ -210,6 +210,7 @@ pub(super) enum Command {
         request: FetchRequest,
         isolation: ringwood_core::client::Isolation,
         fails_fast: bool,
+        borrows: bool,
         answer: oneshot::Sender<Result<FetchedBlocks, Failed>>,
     },
     Transfer {

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::segment::link::LinkMap;
 use ringwood_core::pack::Segment;
@@ -16,7 +16,7 @@ use ringwood_core::shared::Spans;
 use super::packs::InPacks;
 use super::split_read::SplitRead;
 use super::{Directory, Packs};
-use crate::ring::{File, IoError, read_memory_size};
+use crate::ring::{File, IoError};
 
 /// The most file reads that one read has in flight: enough for a reader's 512 KiB in blocks of 8 KiB.
 pub(crate) const PART_COUNT_MAX: usize = 64;
@@ -31,7 +31,6 @@ struct Part {
     /// `None` once `bytes` is complete.
     file: Option<File>,
     position: u64,
-    size: usize,
     progress: SplitRead,
     bytes: Bytes,
     /// The ranges of `bytes` that continue the result. There are none if it is read for the link's map.
@@ -48,7 +47,6 @@ impl Part {
         Self {
             file: file.filter(|_| !range.is_empty()).cloned(),
             position: range.start - skip as u64,
-            size,
             progress: SplitRead::new(size),
             bytes: Bytes::new(),
             wanted: Vec::from_iter(Some(skip..size)),
@@ -83,8 +81,8 @@ pub(crate) struct FileRead {
     file: File,
     /// `None` for a file that is not a segment.
     segment: Option<Segment>,
-    /// The segment's spans, if it has any, the directory of their files, and those files that the page cache has.
-    spans: Option<(Spans, Arc<Directory>, Vec<u64>)>,
+    /// The segment's spans, if it has any, and the directory of their files.
+    spans: Option<(Spans, Arc<Directory>)>,
     /// The shared file that was opened last; `None` in it if that file does not exist.
     shared: Option<(u64, Option<File>)>,
     /// The positions that `result` still lacks.
@@ -97,6 +95,8 @@ pub(crate) struct FileRead {
     map_reads: Vec<Bytes>,
     shortage: Option<IoError>,
     result: ReadBuffer,
+    /// It is for a fetch, and so reads into the cache.
+    pub(crate) is_cached: bool,
 }
 
 impl FileRead {
@@ -112,11 +112,12 @@ impl FileRead {
             map_reads: Vec::new(),
             shortage: None,
             result: ReadBuffer::default(),
+            is_cached: false,
         }
     }
 
-    pub(crate) fn set_spans(&mut self, spans: Spans, directory: &Arc<Directory>, cached: Vec<u64>) {
-        self.spans = (!spans.is_empty()).then(|| (spans, Arc::clone(directory), cached));
+    pub(crate) fn set_spans(&mut self, spans: Spans, directory: &Arc<Directory>) {
+        self.spans = (!spans.is_empty()).then(|| (spans, Arc::clone(directory)));
     }
 
     /// The file, position and size that a part must read next; `None` if it needs no read.
@@ -173,6 +174,7 @@ impl FileRead {
     fn take(&mut self, part: Part) {
         let mut bytes = part.bytes;
         self.result.disk_size += bytes.len();
+        self.result.request_count += usize::from(!bytes.is_empty());
         let Some(end) = part.wanted.last().map(|range| range.end) else {
             return self.map_reads.push(bytes);
         };
@@ -180,9 +182,11 @@ impl FileRead {
             return;
         }
         if part.is_padded && bytes.len() < end {
-            bytes = pad(bytes, end);
+            // A pack omits a write's trailing zeros, and bytes that any overlay has lost read as zeros.
+            let mut padded = Vec::from(bytes);
+            padded.resize(end, 0);
+            bytes = padded.into();
         }
-        self.result.memory_size += read_memory_size(part.size.max(end));
         for range in part.wanted {
             self.rest.start += range.len() as u64;
             let slice = bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()));
@@ -254,7 +258,7 @@ impl FileRead {
             Some(InPacks::From(next)) => (end, is_padded) = (end.min(next), true),
             Some(InPacks::Nowhere) | None => {}
         }
-        if let Some((spans, directory, cached)) = &self.spans
+        if let Some((spans, directory)) = &self.spans
             && let Some(span) = spans.get(spans.partition_point(|it| it.range().end <= start))
         {
             is_padded = true;
@@ -264,7 +268,7 @@ impl FileRead {
                 end = end.min(span.range().end);
                 if self.shared.as_ref().is_none_or(|it| it.0 != span.file) {
                     self.opened_count += 1;
-                    let file = directory.open_shared(span.file, cached.contains(&span.file))?;
+                    let file = directory.open_shared(span.file)?;
                     self.shared = Some((span.file, file));
                 }
                 // Without the shared file, the span has been copied into the segment's own file.
@@ -286,22 +290,6 @@ impl FileRead {
         }
         Ok(Part::new(Some(&self.file), start..end, is_padded))
     }
-}
-
-/// Extends bytes with zeros. A pack omits a write's trailing zeros, which usually fit in the read's buffer.
-fn pad(bytes: Bytes, size: usize) -> Bytes {
-    let grow = |bytes: &[u8]| {
-        let mut larger = BytesMut::with_capacity(size);
-        larger.extend_from_slice(bytes);
-        larger
-    };
-    let mut padded = match bytes.try_into_mut() {
-        Ok(own) if own.capacity() >= size => own,
-        Ok(own) => grow(&own),
-        Err(shared) => grow(&shared),
-    };
-    padded.resize(size, 0);
-    padded.freeze()
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
 use super::EventLoop;
+use super::buffers::Task;
 use crate::transport::conn;
 
 /// Unanswered calls of one connection.
@@ -257,9 +258,7 @@ impl EventLoop {
         self.router.set_placement(Placement::of(topology));
         self.connections
             .set_shard_count(topology.shard_count.into());
-        let share = self.read_cache / usize::from(topology.shard_count);
-        let size = share.max(Shape::STANDARD.read_cache_size_min());
-        self.tell(now, Event::ReadCacheSize(size));
+        self.divide_cache(now, topology.shard_count.into());
         self.notices.set_nodes(topology.nodes.clone());
         let nodes = self.shard.query().linked_nodes();
         for socket in self.peers.set_nodes(now, nodes, topology) {
@@ -289,6 +288,8 @@ impl EventLoop {
             }
             Request::ColdRead(it) => self.tell(now, Event::ColdRead(&it, ColdResult::Unavailable)),
             Request::Imported(result) => _ = link.imports.pop_front().map(|it| it.send(result)),
+            Request::AllocateSlab(size) => self.buffers.tasks.push_back(Task::Allocate(size)),
+            Request::FreeSlab(slab) => self.buffers.tasks.push_back(Task::Free(slab)),
             Request::Share(share) => self.share(now, share),
             Request::Report(report) => link.send(ShardEvent::Report(link.shard, report)),
             Request::Redial(peer, lane) => _ = self.peers.find(peer, lane).map(|it| it.downgrade()),

@@ -183,7 +183,8 @@ impl EventLoop {
                 .take_encrypted(now, connection.tls.as_mut(), batch);
             match &connection.carrier {
                 Carrier::Socket(socket) => {
-                    ring.send(Job::Send(id).token(), socket, batch.drain(..));
+                    connection.send =
+                        Some(ring.send(Job::Send(id).token(), socket, batch.drain(..)));
                 }
                 Carrier::Pipe(pipe) => {
                     pipe.send(batch.drain(..), ring);

@@ -8,6 +8,7 @@ mod control;
 mod effects;
 mod expansions;
 mod inbound;
+mod joint_reads;
 mod links;
 pub(super) mod mesh;
 mod pipes;
@@ -27,6 +28,7 @@ use ringwood_core::shard::{Effects, Input, SegmentWriteId, Shard, Shortage};
 pub(crate) use self::buffers::Buffers;
 pub(crate) use self::control::{Caller, Command, ControlLink, ShardEvent};
 pub use self::control::{Elections, ShardObservation};
+use self::joint_reads::JointReads;
 use self::mesh::Mesh;
 use self::reads::Reads;
 pub(crate) use self::tokens::{Job, Write};
@@ -85,8 +87,7 @@ pub(crate) struct EventLoop {
     /// In-flight segment writes, with their group and segment number.
     pub(crate) segment_writes: Vec<(SegmentWriteId, GroupId, u32)>,
     pub(crate) reads: Reads,
-    /// The size of the whole node's read cache.
-    pub(crate) read_cache: usize,
+    joint_reads: JointReads,
     expander: Option<expansions::Expander>,
     listener: Option<Socket>,
     pub(crate) router: Router,
@@ -142,7 +143,7 @@ impl EventLoop {
             is_load_light: false,
             segment_writes: Vec::new(),
             reads: Reads::default(),
-            read_cache: 0,
+            joint_reads: JointReads::default(),
             expander: None,
             listener: network.listener,
             router: network.router,
@@ -217,6 +218,7 @@ impl EventLoop {
             self.report_expanded(now);
             self.perform(now)?;
             if self.upkeep_at <= now {
+                self.advance_buffers(now);
                 // Performing an effect can step the shard again.
                 self.serve_requests(now);
             }
@@ -355,6 +357,7 @@ impl EventLoop {
                 self.shard.step(now, input, &mut self.effects);
             }
             Job::Load(load) => self.on_read(now, load, result),
+            Job::JointRead(request) => self.on_joint_read(now, request, result),
         }
         Ok(true)
     }

@@ -12,7 +12,7 @@ use ringwood_core::shard::{Event, LoadId, ReadBuffer, Source};
 
 use super::{EventLoop, Job};
 use crate::disk::file_read::{FileRead, PART_COUNT_MAX};
-use crate::ring::{IoError, Outcome, Ring};
+use crate::ring::{IoError, Outcome};
 
 /// Delay before a deferred read is retried. The shard bounds the number of reads.
 const RETRY_DELAY: Nanos = Nanos::from_millis(20);
@@ -48,15 +48,19 @@ impl Reads {
     }
 }
 
-/// Submits a part's request, if it has one. The token holds both the load and the part.
-fn submit(ring: &mut Ring, load: LoadId, progress: &FileRead, part: usize) {
-    if let Some((file, position, size)) = progress.request(part) {
-        let id = LoadId(load.0 * PART_COUNT_MAX as u64 + part as u64);
-        ring.read(Job::Load(id).token(), file, position, size);
-    }
-}
-
 impl EventLoop {
+    /// Submits a part's request, if it has one. The token holds both the load and the part.
+    fn submit_part(&mut self, load: LoadId, progress: &FileRead, part: usize) {
+        if let Some((file, position, size)) = progress.request(part) {
+            let id = LoadId(load.0 * PART_COUNT_MAX as u64 + part as u64);
+            let memory = progress
+                .is_cached
+                .then(|| self.shard.read_memory(size))
+                .flatten();
+            (self.ring).read_into(Job::Load(id).token(), file, (position, size), memory);
+        }
+    }
+
     pub(crate) fn read(&mut self, now: Nanos, read: Read) {
         let segment = match read.source {
             Source::Segment { group, number } => Some((group, number)),
@@ -67,16 +71,13 @@ impl EventLoop {
             Ok(_) if matches!(spans, Some(None)) => self.reads.defer(now, read),
             Ok(file) => {
                 let mut progress = FileRead::new(file, segment, read.position, read.size);
+                let capacity = self.shard.query().read_capacity(read.load);
+                progress.is_cached = capacity.is_some();
                 if let Some(spans) = spans.flatten() {
-                    let first = spans.partition_point(|it| it.range().end <= read.position);
-                    let (prefetch, end) = (
-                        &mut self.files.shared.prefetch,
-                        read.position + read.size as u64,
-                    );
-                    let Some(cached) = prefetch.on_read(now, &spans[first..], end) else {
-                        return self.reads.defer(now, read);
-                    };
-                    progress.set_spans(spans, &self.files.directory, cached);
+                    if capacity.is_some_and(|it| self.read_jointly(now, read, &spans, it)) {
+                        return;
+                    }
+                    progress.set_spans(spans, &self.files.directory);
                 }
                 self.advance_read(now, read, progress);
             }
@@ -91,7 +92,7 @@ impl EventLoop {
             Ok(Some(result)) => self.complete_read(now, read, &result),
             Ok(None) => {
                 for part in 0..PART_COUNT_MAX {
-                    submit(&mut self.ring, read.load, &progress, part);
+                    self.submit_part(read.load, &progress, part);
                 }
                 self.reads.in_flight.insert(read.load, (read, progress));
             }
@@ -127,7 +128,7 @@ impl EventLoop {
         });
         progress.on_read(part, bytes);
         if progress.is_reading() {
-            submit(&mut self.ring, load, &progress, part);
+            self.submit_part(load, &progress, part);
             self.reads.in_flight.insert(load, (read, progress));
         } else {
             self.advance_read(now, read, progress);
@@ -136,7 +137,7 @@ impl EventLoop {
 
     /// Retries the deferred reads, if they are due or a worker has read something for them.
     pub(crate) fn retry_reads(&mut self, now: Nanos) {
-        let loaded = self.files.shared.take_loaded(now);
+        let loaded = self.files.shared.take_loaded();
         if let Err(error) = &loaded
             && error.shortage().is_none()
         {

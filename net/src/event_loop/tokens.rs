@@ -13,11 +13,22 @@ pub(crate) enum Job {
     Accept,
     Receive(ConnectionId),
     Send(ConnectionId),
-    Dial { lane: LaneId, generation: u32 },
-    LinkReceive { lane: LaneId, generation: u32 },
-    LinkSend { lane: LaneId, generation: u32 },
+    Dial {
+        lane: LaneId,
+        generation: u32,
+    },
+    LinkReceive {
+        lane: LaneId,
+        generation: u32,
+    },
+    LinkSend {
+        lane: LaneId,
+        generation: u32,
+    },
     Write(Write),
     Load(LoadId),
+    /// A request of the joint read, by its place in the round.
+    JointRead(usize),
 }
 
 /// A durable write. Failure stops the node, except for a segment write on a full disk.
@@ -52,6 +63,7 @@ impl Job {
             Self::Load(id) => (9, id.0),
             Self::Write(Write::Pins) => (10, 0),
             Self::Write(Write::Persist) => (11, 0),
+            Self::JointRead(request) => (12, request as u64),
         };
         assert!(number <= NUMBER_MASK, "the id fits the token");
         Token(kind << KIND_SHIFT | number)
@@ -75,6 +87,7 @@ impl Job {
             9 => Self::Load(LoadId(number)),
             10 => Self::Write(Write::Pins),
             11 => Self::Write(Write::Persist),
+            12 => Self::JointRead(number as usize),
             kind => panic!("unknown token kind {kind}"),
         }
     }

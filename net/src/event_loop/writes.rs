@@ -112,7 +112,6 @@ impl EventLoop {
                     error,
                 })?;
         }
-        self.register_buffers();
         let Store { write, slot, .. } = store;
         let (file, mode) = (self.files.journal(slot), self.files.write_mode());
         let token = Job::Write(Write::Journal { write, slot }).token();

@@ -121,35 +121,6 @@ impl Settings {
     }
 }
 
-/// The machine's memory, or the lowest limit of the process's cgroup and its ancestors if that is less.
-fn available_memory(read: impl Fn(&Path) -> Option<String>) -> Option<usize> {
-    let machine = read(Path::new("/proc/meminfo")).and_then(|text| {
-        let total = text.lines().find_map(|it| it.strip_prefix("MemTotal:"))?;
-        let kibibytes: usize = total.trim().strip_suffix(" kB")?.parse().ok()?;
-        kibibytes.checked_mul(1024)
-    });
-    let mut limits = Vec::from_iter(machine);
-    let cgroups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
-    for line in cgroups.lines() {
-        let (root, names, cgroup) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", cgroup] => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..], cgroup),
-            [_, controllers, cgroup] if controllers.split(',').any(|it| it == "memory") => (
-                "/sys/fs/cgroup/memory",
-                &["memory.limit_in_bytes"][..],
-                cgroup,
-            ),
-            _ => continue,
-        };
-        // A container may have its own cgroup mounted at the root, which is the last ancestor.
-        for cgroup in Path::new(cgroup.trim_start_matches('/')).ancestors() {
-            let limit = |name| read(&Path::new(root).join(cgroup).join(name));
-            let texts = names.iter().filter_map(limit);
-            limits.extend(texts.filter_map(|text| text.trim().parse::<usize>().ok()));
-        }
-    }
-    limits.into_iter().min()
-}
-
 impl NodeBuilder {
     /// Limits the memory for incomplete requests and unsent replies of all clients together. The
     /// default is 256 MiB, the minimum 16 MiB.
@@ -159,7 +130,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Limits the cache of recently read records, which takes memory only as it fills. The default is
+    /// Limits the cache of recently written and read records, which takes memory only as it fills. The default is
     /// 64 MiB. The shards get equal parts, and each at least 16 MiB, which reading ahead needs.
     #[must_use]
     pub fn read_cache(mut self, bytes: usize) -> Self {
@@ -180,7 +151,7 @@ impl NodeBuilder {
     #[doc(hidden)]
     #[must_use]
     pub fn own_process(mut self, listener: (usize, usize)) -> Self {
-        self.memory.available = available_memory(|path| std::fs::read_to_string(path).ok());
+        self.memory.available = crate::memory::total();
         self.memory.listener = listener;
         self
     }
@@ -277,29 +248,6 @@ mod tests {
         assert!(!has_ipc_lock("CapInh:\t0000000000004000\n"));
         assert!(!has_swap("Filename\tType\tSize\tUsed\tPriority\n"));
         assert!(has_swap("Filename\tType\n/swapfile file 2097148 0 -2\n"));
-    }
-
-    #[test]
-    fn the_lowest_limit_of_the_machine_and_the_cgroups_counts() {
-        let memory = |cgroups: &str, limits: &[(&str, &str)]| {
-            available_memory(|path| match path.to_str()? {
-                "/proc/meminfo" => Some("MemTotal:       8 kB\nMemFree: 1 kB\n".into()),
-                "/proc/self/cgroup" => Some(cgroups.into()),
-                path => {
-                    let name = path.strip_prefix("/sys/fs/cgroup/")?;
-                    let limit = limits.iter().find(|(of, _)| *of == name)?;
-                    Some(format!("{}\n", limit.1))
-                }
-            })
-        };
-        assert_eq!(memory("0::/\n", &[("memory.max", "max")]), Some(8192));
-        assert_eq!(memory("0::/\n", &[("memory.max", "5000")]), Some(5000));
-        let nested = [("a/b/memory.max", "5000"), ("a/memory.high", "4000")];
-        assert_eq!(memory("0::/a/b\n", &nested), Some(4000));
-        let version_1 = [("memory/memory.limit_in_bytes", "3000")];
-        let cgroups = "5:cpu:/x\n4:memory:/docker/1\n";
-        assert_eq!(memory(cgroups, &version_1), Some(3000));
-        assert_eq!(available_memory(|_| None), None);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::ptr::NonNull;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use io_uring::types::BufRingEntry;
 use memmap2::{MmapMut, MmapRaw};
 use ringwood_core::limits::SECTOR_SIZE;
@@ -102,30 +102,26 @@ impl fmt::Debug for AlignedBuffer {
     }
 }
 
-/// The memory that the result of a read of `size` bytes keeps allocated.
-pub(crate) fn read_memory_size(size: usize) -> usize {
-    size.next_multiple_of(SECTOR_SIZE) + SECTOR_SIZE
-}
-
-/// Whole, aligned sectors for one read. They are not zeroed.
-///
-/// It aligns an ordinary allocation, which the allocator reuses. For each large aligned one, glibc maps
-/// new pages.
+/// Whole, aligned sectors for one read. They are the spare capacity of an empty buffer, and not zeroed.
 pub(super) struct ReadMemory {
-    /// Holds the bytes before the first sector. The sectors are its spare capacity.
-    vector: Vec<u8>,
+    buffer: BytesMut,
     start: *mut u8,
     size: usize,
 }
 
 impl ReadMemory {
-    pub(super) fn new(size: usize) -> Self {
-        let mut vector: Vec<u8> = Vec::with_capacity(read_memory_size(size));
-        vector.resize(vector.as_ptr().addr().wrapping_neg() % SECTOR_SIZE, 0);
+    /// Without a buffer, it aligns an ordinary allocation, which the allocator reuses. For each large aligned one,
+    /// glibc maps new pages.
+    pub(super) fn new(size: usize, buffer: Option<BytesMut>) -> Self {
+        let size = size.next_multiple_of(SECTOR_SIZE);
+        let mut buffer = buffer.unwrap_or_else(|| BytesMut::with_capacity(size + SECTOR_SIZE));
+        buffer = buffer.split_off(buffer.as_ptr().addr().wrapping_neg() % SECTOR_SIZE);
+        assert!(buffer.is_empty() && size <= buffer.capacity());
+        let start = buffer.spare_capacity_mut().as_mut_ptr().cast();
         Self {
-            start: vector.as_mut_ptr().wrapping_add(vector.len()),
-            vector,
-            size: size.next_multiple_of(SECTOR_SIZE),
+            buffer,
+            start,
+            size,
         }
     }
 
@@ -143,10 +139,9 @@ impl ReadMemory {
     /// They must have been written.
     pub(super) unsafe fn into_bytes(mut self, size: usize) -> Bytes {
         assert!(size <= self.size, "more bytes than the buffer has");
-        let skip = self.vector.len();
-        // SAFETY: the capacity covers `skip + self.size` bytes, and the caller vouches for the new ones.
-        unsafe { self.vector.set_len(skip + size) };
-        Bytes::from(self.vector).slice(skip..)
+        // SAFETY: the capacity covers `self.size` bytes, and the caller vouches for the new ones.
+        unsafe { self.buffer.set_len(size) };
+        self.buffer.freeze()
     }
 }
 

@@ -36,6 +36,8 @@ pub(super) struct Flight {
     pub(super) operation: Operation,
     /// Cancellation was requested, so the operation must not be resubmitted.
     pub(super) cancelled: bool,
+    /// A send was cancelled only to be continued from a copy.
+    pub(super) copies: bool,
     /// The caller has its last completion, but the kernel still owes a notification.
     pub(super) is_delivered: bool,
     /// How often a file's read or write was repeated after EAGAIN.
@@ -62,6 +64,7 @@ impl Flights {
             token,
             operation,
             cancelled: false,
+            copies: false,
             is_delivered: false,
             retry_count: 0,
         });

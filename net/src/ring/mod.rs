@@ -46,7 +46,6 @@ use crate::clock;
 
 pub use backend::IoBackend;
 pub(crate) use bell::Bell;
-pub(crate) use buffer::read_memory_size;
 pub use buffer::{AlignedBuffer, BUFFER_COUNT_MAX, Lease};
 pub use errno::{Family, IoError};
 pub use flight::OperationId;
@@ -56,7 +55,7 @@ pub use op::{Outcome, WriteMode};
 #[doc(hidden)]
 pub use polled::PollReport;
 pub use probe::{Lever, Probe, RingError, RingSetup, Use};
-pub(crate) use regions::populate;
+pub(crate) use regions::{allocate_slab, free_slab, populate};
 pub use request::READ_SIZE_MAX;
 pub use spin::{SPIN_LIMIT, Spin, SpinEnd, SpinMode};
 pub use vectored::VECTORED_SIZE_MAX;
@@ -449,6 +448,9 @@ impl Ring {
             flight.retry_count += 1;
             raw.result = -libc::EINTR;
         }
+        if flight.copies && raw.result == -libc::ECANCELED && !flight.cancelled {
+            raw.result = -libc::EINTR;
+        }
         let size = u32::try_from(raw.result).unwrap_or(0);
         let lease = match (raw.buffer, &flight.operation) {
             (Some(buffer), _) => Some(self.pool.lease(buffer, size)),
@@ -477,6 +479,11 @@ impl Ring {
             }),
             Step::Wait => None,
             Step::Again => {
+                if let Some(flight) = self.flights.find(id).filter(|it| it.copies)
+                    && let Operation::Send { data, .. } = &mut flight.operation
+                {
+                    data.copy_rest();
+                }
                 self.push(id);
                 None
             }

@@ -2,6 +2,7 @@
 //! Writes from other memory still work, as ordinary writes.
 
 use ringwood_core::log::arena::Region;
+use ringwood_core::shard::Slab;
 
 use super::backend::Engine;
 use super::vectored::Vectored;
@@ -28,18 +29,39 @@ impl Regions {
     }
 }
 
-/// Allocates a region's pages, which takes milliseconds. Registering it afterwards is quick. A kernel that
-/// lacks either advice allocates them on first use.
-pub(crate) fn populate(region: Region) {
-    // SAFETY: it only reads a constant of the process.
-    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+/// Applies advice to the whole pages of a region. A kernel that lacks the advice ignores it.
+///
+/// # Safety
+/// If the advice discards pages, nothing may depend on their contents.
+unsafe fn advise(region: Region, advice: i32) {
+    let page = rustix::param::page_size();
     let start = region.address.next_multiple_of(page);
     let size = (region.address + region.size).saturating_sub(start) / page * page;
+    // SAFETY: no advice here changes the validity of any memory, and the kernel rejects addresses that are not mapped.
+    unsafe { libc::madvise(std::ptr::without_provenance_mut(start), size, advice) };
+}
+
+/// Allocates a region's pages, which takes milliseconds. Registering it afterwards is quick.
+pub(crate) fn populate(region: Region) {
     for advice in [libc::MADV_HUGEPAGE, libc::MADV_POPULATE_WRITE] {
-        // SAFETY: neither advice changes the contents or the validity of any memory, and the kernel
-        // rejects addresses that are not mapped.
-        unsafe { libc::madvise(std::ptr::without_provenance_mut(start), size, advice) };
+        // SAFETY: neither advice discards a page.
+        unsafe { advise(region, advice) };
     }
+}
+
+/// A slab whose pages are allocated, as huge ones if the kernel has any.
+pub(crate) fn allocate_slab(size: usize) -> Slab {
+    let mut slab = Slab::new(size);
+    // SAFETY: it discards no page.
+    unsafe { advise(slab.region(), libc::MADV_HUGEPAGE) };
+    slab.populate();
+    slab
+}
+
+/// Returns a slab's pages to the kernel. The allocator might keep them.
+pub(crate) fn free_slab(slab: Slab) {
+    // SAFETY: a slab that leaves the cache has no slices, and is dropped here.
+    unsafe { advise(slab.region(), libc::MADV_DONTNEED_LOCKED) };
 }
 
 impl Ring {
@@ -67,7 +89,7 @@ impl Ring {
         }
     }
 
-    fn register_one(&mut self, region: Region) -> Option<String> {
+    pub(crate) fn register_one(&mut self, region: Region) -> Option<String> {
         let Engine::Uring(engine) = &mut self.engine else {
             return None;
         };

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::buffer::{Pool, ReadMemory};
 use super::flight::OperationId;
@@ -151,12 +151,23 @@ impl Ring {
     /// # Panics
     /// If `size` is 0 or above `READ_SIZE_MAX`, or a direct read is not aligned.
     pub fn read(&mut self, token: Token, file: &File, position: u64, size: usize) -> OperationId {
+        self.read_into(token, file, (position, size), None)
+    }
+
+    /// The same, into the capacity of an empty, aligned buffer if there is one.
+    pub(crate) fn read_into(
+        &mut self,
+        token: Token,
+        file: &File,
+        (position, size): (u64, usize),
+        buffer: Option<BytesMut>,
+    ) -> OperationId {
         assert!(size > 0 && size <= READ_SIZE_MAX, "a read of {size} bytes");
         assert!(
             !file.is_direct() || vectored::is_aligned(position),
             "a direct read is aligned"
         );
-        let buffer = Some(ReadMemory::new(size));
+        let buffer = Some(ReadMemory::new(size, buffer));
         let file = file.clone();
         self.launch(
             token,
@@ -183,6 +194,18 @@ impl Ring {
             self.launch(Token::default(), Operation::Cancel { what });
         }
         true
+    }
+
+    /// Interrupts a send, and continues it with a copy of its unsent bytes. That releases the caller's buffers.
+    pub(crate) fn copy_unsent(&mut self, id: OperationId) {
+        if let Some(flight) = self.flights.find(id)
+            // The kernel reads the buffers of a zero-copy send until its notification.
+            && matches!(flight.operation, Operation::Send { zero_copy: None, .. })
+            && !std::mem::replace(&mut flight.copies, true)
+        {
+            let what = Cancelled::One(id.user_data());
+            self.launch(Token::default(), Operation::Cancel { what });
+        }
     }
 
     /// Cancels all operations with `token` and returns their number. It scans every in-flight

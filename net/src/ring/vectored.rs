@@ -117,6 +117,12 @@ impl Vectored {
         );
     }
 
+    /// Replaces the buffers by a copy of what is not transferred yet.
+    pub(super) fn copy_rest(&mut self) {
+        let rest = Bytes::from(self.buffers[self.next..].concat()).slice(self.skip..);
+        (self.buffers, self.next, self.skip) = (vec![rest], 0, 0);
+    }
+
     /// Builds the iovec list for the next submission, of at most `size_max` bytes.
     pub(super) fn fill_window(&mut self, size_max: usize) -> &[libc::iovec] {
         assert!(!self.is_done() && size_max > 0);

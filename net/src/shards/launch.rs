@@ -152,7 +152,7 @@ impl Plan {
         }
         let mut files = Files::open(self.directory(id)?, &self.calibration, ring.waker())?;
         let names = Resolver::start(ring.waker(), resolver::look_up).map_err(StartError::Thread)?;
-        let buffers = Buffers::start(ring.waker()).map_err(StartError::Thread)?;
+        let buffers = Buffers::start(ring.waker(), self.read_cache).map_err(StartError::Thread)?;
         // After the worker threads have started, so that they do not inherit the pin.
         if let Some(cpu) = cpu_of(0)
             && let Err(error) = cores::pin(*cpu)
@@ -203,7 +203,6 @@ impl Plan {
             security: self.security.clone(),
         };
         let mut event_loop = EventLoop::new(ring, shard, network, files, buffers, notices);
-        event_loop.read_cache = self.read_cache;
         event_loop.follow_topology(now, &topology);
         Ok(event_loop)
     }

@@ -19,15 +19,16 @@ use ringwood_core::shard::{Effect, Effects, Outgoing};
 
 use super::stream::Outbox;
 use super::timeouts::{Overdue, Phase, Timeouts};
+use crate::memory;
 use crate::pipe::Carrier;
-use crate::ring::{Lease, Token};
+use crate::ring::{Lease, OperationId, Ring, Token};
 use crate::security::Session;
 use crate::security::acceptor::Handover;
 use budget::{Account, SMALL_SIZE};
 pub(crate) use budget::{Budget, CLIENT_MEMORY_DEFAULT, CLIENT_MEMORY_MIN};
 
-/// Hard limit on queued bytes. Allows for replies that cannot be deferred, up to the largest frame.
-const QUEUE_SIZE_FULL: usize = CONNECTION_QUEUE_SIZE_MAX + FRAME_SIZE_MAX;
+/// A pipe may queue the replies to all the reads that a Kafka listener has in flight.
+const PIPE_QUEUE_SIZE_MAX: usize = 4 * CONNECTION_QUEUE_SIZE_MAX;
 
 /// The reply to a browser or metrics scraper that connects to the wrong port.
 const HTTP_REPLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
@@ -56,6 +57,8 @@ impl AsRef<[u8]> for Chunk {
 pub(crate) struct Connection {
     pub(crate) carrier: Carrier,
     pub(crate) outbox: Outbox,
+    /// The last send to its socket.
+    pub(crate) send: Option<OperationId>,
     pub(crate) tls: Option<Session>,
     pub(crate) remote: Remote,
     pub(crate) certificate: Option<Certificate>,
@@ -140,6 +143,7 @@ impl Connections {
             },
             carrier,
             outbox: Outbox::new(),
+            send: None,
             tls: None,
             remote: Remote::new(Credential::Accepted(Principal::Anonymous)),
             certificate: None,
@@ -251,7 +255,9 @@ impl Connections {
         }
         // A burst of requests gets `Busy`, but does not make the client a slow reader.
         let queued = connection.outbox.size();
-        let is_queue_full = queued > 0 && queued + frame.size() > CONNECTION_QUEUE_SIZE_MAX;
+        let size_max =
+            (connection.carrier.pipe()).map_or(CONNECTION_QUEUE_SIZE_MAX, |_| PIPE_QUEUE_SIZE_MAX);
+        let is_queue_full = queued > 0 && queued + frame.size() > size_max;
         let quarters = if queued > SMALL_SIZE { 2 } else { 4 };
         let is_over_budget =
             queued + frame.size() > SMALL_SIZE && !self.budget.fits(frame.size(), quarters);
@@ -265,8 +271,9 @@ impl Connections {
         self.budget.charge(connection);
         let outbox = &connection.outbox;
         let is_stuck = outbox.is_sending_since(now, READER_PATIENCE);
-        let is_slow =
-            is_piling_up || is_queue_full && (is_stuck || outbox.size() > QUEUE_SIZE_FULL);
+        // The hard limit allows for replies that cannot be deferred, up to the largest frame.
+        let is_slow = is_piling_up
+            || is_queue_full && (is_stuck || outbox.size() > size_max + FRAME_SIZE_MAX);
         // Report only once, so that queueing the refusal does not trigger another.
         is_slow && !std::mem::replace(&mut connection.is_slow, is_slow)
     }
@@ -311,6 +318,15 @@ impl Connections {
             return false;
         }
         connection.is_closing()
+    }
+
+    /// Makes the replies of stalled clients independent of the cache.
+    pub(crate) fn copy_stalled_replies(&mut self, now: Nanos, ring: &mut Ring) {
+        let all = self.list.values_mut();
+        for it in all.filter(|it| it.outbox.is_sending_since(now, memory::STALL)) {
+            it.outbox.copy_queued();
+            it.send.take().inspect(|send| ring.copy_unsent(*send));
+        }
     }
 
     /// Whether any connection may have output.

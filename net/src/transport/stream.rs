@@ -182,6 +182,13 @@ impl Outbox {
         batch.extend(Some(ciphertext).filter(|it| !it.is_empty()));
     }
 
+    /// Replaces the queued slices by copies, which releases the memory that they share.
+    pub(crate) fn copy_queued(&mut self) {
+        for slice in self.slices.iter_mut().filter(|it| !it.bytes.is_unique()) {
+            slice.bytes = Bytes::copy_from_slice(&slice.bytes);
+        }
+    }
+
     /// Completes the in-flight send.
     pub(crate) fn on_sent(&mut self) {
         assert!(self.is_sending());

@@ -55,6 +55,11 @@ impl Arenas {
         }
     }
 
+    /// The size of a buffer, and their greatest number.
+    pub(crate) fn bounds(&self) -> (usize, usize) {
+        (self.size, self.count_max)
+    }
+
     pub(crate) fn raise_count(&mut self, count_max: usize) {
         self.count_max = self.count_max.max(count_max);
     }

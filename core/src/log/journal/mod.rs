@@ -13,7 +13,6 @@
 //! stops at the first gap.
 
 pub mod arena;
-mod cache;
 pub mod checkpoint;
 mod file_reuse;
 pub mod flush;
@@ -31,7 +30,6 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use self::arena::{Arenas, Region};
-use self::cache::Cache;
 use self::checkpoint::Checkpoint;
 use self::file_reuse::FileReuse;
 use self::flush::FLUSH_HEADER_SIZE;
@@ -50,6 +48,7 @@ use crate::log::block::scattered::ScatteredBlock;
 use crate::log::block::{
     AppendHeader, BLOCK_HEADER_SIZE, Block, BlockError, BlockHeader, BlockKind, append_size,
 };
+use crate::log::cache::Cache;
 use crate::log::recovery::lost_ranges::{self, LostRange};
 pub use crate::log::recovery::recovered::JournalRecovered;
 use crate::log::recovery::recovered::{EncodedCheckpoint, GroupState};
@@ -106,8 +105,7 @@ pub struct Journal {
     ring: Ring,
     node_tag: u32,
     life: u64,
-    arenas: Arenas,
-    cache: Cache,
+    pub(crate) cache: Cache,
     groups: BTreeMap<GroupId, GroupState>,
     /// Total size of the groups' checkpoints.
     checkpoints_size: usize,
@@ -152,13 +150,13 @@ impl Journal {
         Self::open_in(recovered, Arenas::new(ARENA_SIZE, ARENA_COUNT_MAX))
     }
 
-    /// Like [`Journal::open`], with the given arenas. Each must hold several write batches.
+    /// Like [`Journal::open`], with buffers of this size and number. Each must hold several write batches.
     #[must_use]
     pub fn open_in(recovered: JournalRecovered, arenas: Arenas) -> Self {
         let place = recovered
             .opening_place()
             .expect("recovery refuses a ring without room");
-        let ring = recovered.ring;
+        let (ring, (slab_size, window_count)) = (recovered.ring, arenas.bounds());
         ring.assert_sound();
         let checkpoints = recovered.groups.values();
         let checkpoints = checkpoints.filter_map(|state| state.checkpoint.as_ref());
@@ -166,8 +164,7 @@ impl Journal {
             ring,
             node_tag: recovered.node_tag,
             life: recovered.life + 1,
-            arenas,
-            cache: Cache::default(),
+            cache: Cache::new(slab_size, window_count),
             checkpoints_size: checkpoints.map(|checkpoint| checkpoint.item.len()).sum(),
             groups: recovered.groups,
             open: None,
@@ -247,13 +244,13 @@ impl Journal {
         let end = run
             .limit
             .saturating_sub(votes_size(self.votes.len() + VOTE_ROOM));
-        end.saturating_sub(self.arenas.written() + VOTE_ROOM * HARD_STATE_SIZE)
+        end.saturating_sub(self.cache.written() + VOTE_ROOM * HARD_STATE_SIZE)
     }
 
     /// The size of the open batch; 0 while it has no item.
     pub(crate) fn open_size(&self) -> usize {
         let open = self.open.as_ref().filter(|run| run.item_count > 0);
-        open.map_or(0, |_| self.arenas.written())
+        open.map_or(0, |_| self.cache.written())
     }
 
     // ---- blocks
@@ -284,7 +281,7 @@ impl Journal {
         if !self.has_room(class) && !self.takes_priority(start.group) {
             return None;
         }
-        let builder = BlockBuilder::begin(self.arenas.current(), start);
+        let builder = BlockBuilder::begin(self.cache.current(), start);
         let offset = builder.at() as u32;
         self.block = Some(builder);
         self.open.as_ref().map(|run| Place {
@@ -309,8 +306,8 @@ impl Journal {
         let Some(block) = &self.block else {
             return false;
         };
-        let size = self.arenas.written() - block.at() + append_size(payload_size);
-        block.fits(self.arenas.written(), payload_size)
+        let size = self.cache.written() - block.at() + append_size(payload_size);
+        block.fits(self.cache.written(), payload_size)
             && size <= block_size_max(self.ring.run_size)
             && self.fits(append_size(payload_size), VOTE_ROOM)
     }
@@ -343,14 +340,14 @@ impl Journal {
             "the caller checked the limit"
         );
         let block = self.block.as_mut().expect("a block that fits is open");
-        block.push(self.arenas.current(), header, payload)
+        block.push(self.cache.current(), header, payload)
     }
 
     /// Finishes the open block. If every append was rejected, removes it and returns `None`.
     pub fn finish_block(&mut self) -> Option<Entry> {
         let builder = self.block.take().expect("a block is open");
         let at = builder.at();
-        let header = builder.finish(self.arenas.current())?;
+        let header = builder.finish(self.cache.current())?;
         Some(self.count_block(&header, at, BlockOrigin::First))
     }
 
@@ -374,7 +371,7 @@ impl Journal {
         block: &ScatteredBlock<'_>,
     ) -> Option<Result<(Entry, Block<'_>), BlockError>> {
         self.make_copy_room(&block.header)?;
-        let run = self.arenas.current();
+        let run = self.cache.current();
         let at = run.len();
         block
             .bytes
@@ -385,7 +382,7 @@ impl Journal {
             return Some(Err(error));
         }
         let entry = self.count_block(&block.header, at, BlockOrigin::First);
-        let copy = Block::checked(block.header, &self.arenas.current()[at..]);
+        let copy = Block::checked(block.header, &self.cache.current()[at..]);
         Some(Ok((entry, copy)))
     }
 
@@ -416,7 +413,7 @@ impl Journal {
     }
 
     fn put_block(&mut self, block: &Block<'_>, origin: BlockOrigin) -> Entry {
-        let run = self.arenas.current();
+        let run = self.cache.current();
         let at = run.len();
         run.extend_from_slice(block.bytes());
         self.count_block(block.header(), at, origin)
@@ -433,7 +430,7 @@ impl Journal {
         self.summary
             .note_block(header.group, header.index, header.sum, is_copy);
         run.items_sum
-            .update(&self.arenas.current()[at..at + BLOCK_HEADER_SIZE]);
+            .update(&self.cache.current()[at..at + BLOCK_HEADER_SIZE]);
         run.item_count += 1;
         Entry {
             term: header.term,
@@ -536,14 +533,14 @@ impl Journal {
 
     fn put_vote(&mut self, group: GroupId, voter: &VoterState) {
         let item = write_hard_state(group, voter);
-        let offset = self.arenas.written() as u32;
+        let offset = self.cache.written() as u32;
         self.put_item(&item);
         self.votes.push(VoteCopy { offset, item });
         self.summary.has_votes = true;
     }
 
     fn put_item(&mut self, item: &[u8]) -> Lsn {
-        self.arenas.current().extend_from_slice(item);
+        self.cache.current().extend_from_slice(item);
         let run = self.open.as_mut().expect("items are put into an open run");
         run.items_sum.update(item);
         run.item_count += 1;
@@ -606,7 +603,7 @@ impl Journal {
     /// Number of cached batches.
     #[must_use]
     pub fn run_count(&self) -> usize {
-        self.cache.len()
+        self.cache.run_count()
     }
 
     /// A block's bytes, if its write batch is cached.
@@ -623,11 +620,7 @@ impl Journal {
     /// The arenas allocated so far.
     #[must_use]
     pub fn memory(&self) -> &[Region] {
-        self.arenas.regions()
-    }
-
-    pub(crate) fn raise_arena_count(&mut self, count: usize) {
-        self.arenas.raise_count(count);
+        self.cache.regions()
     }
 
     /// The journal's geometry.

@@ -15,7 +15,7 @@ impl Journal {
     /// Whether an item of `size` bytes, and `votes` more hard states, fit into the open batch.
     pub(super) fn fits(&self, size: usize, votes: usize) -> bool {
         let Some(run) = &self.open else { return false };
-        let items = self.arenas.written() + size + votes * HARD_STATE_SIZE;
+        let items = self.cache.written() + size + votes * HARD_STATE_SIZE;
         round_up(items, SECTOR_SIZE) + votes_size(self.votes.len() + votes) <= run.limit
     }
 
@@ -49,10 +49,8 @@ impl Journal {
         assert!(self.votes.is_empty(), "votes belong to a run");
         let left = usize::try_from(self.ring.left_in_file(lsn)).unwrap_or(usize::MAX);
         let limit = left.min(self.ring.run_size);
-        while !self.arenas.make_room(limit) {
-            if !self.cache.evict(self.in_flight.durable()) {
-                return false;
-            }
+        if !self.cache.make_room(limit, self.in_flight.durable()) {
+            return false;
         }
         let last = self
             .head
@@ -64,7 +62,7 @@ impl Journal {
             // Recovery must be able to start at any file.
             self.rewrite_from = Some(GroupId(0));
         }
-        let buffer = self.arenas.current();
+        let buffer = self.cache.current();
         buffer.put_bytes(0, FLUSH_HEADER_SIZE);
         self.last.write(buffer);
         let mut items_sum = Sum::new();
@@ -109,7 +107,7 @@ impl Journal {
     pub(super) fn seal_run(&mut self) {
         let run = self.open.take().expect("a run is open");
         let files_kept = self.reuse.claim(run.lsn);
-        let buffer = self.arenas.current();
+        let buffer = self.cache.current();
         let items_size = buffer.len() - FLUSH_HEADER_SIZE;
         pad(buffer, SECTOR_SIZE);
         let size = buffer.len() + votes_size(self.votes.len());
@@ -137,7 +135,7 @@ impl Journal {
         write_votes(buffer, &header, &self.votes);
         self.votes.clear();
         std::mem::swap(&mut self.last, &mut self.summary);
-        let bytes = self.arenas.cut().freeze();
+        let bytes = self.cache.seal(run.lsn);
         assert_eq!(bytes.len(), size, "the run's size matches its header");
         self.opening_sealed = true;
         self.head = header.end();
@@ -146,7 +144,6 @@ impl Journal {
         if header.complete {
             self.reuse.complete(run.lsn);
         }
-        self.cache.push(run.lsn, bytes.clone());
         self.sealed.push_back((run.lsn, bytes));
     }
 }

@@ -118,7 +118,7 @@ impl LinkMap {
 
     /// The ranges of the journal file that hold the blocks, ascending.
     #[doc(hidden)]
-    pub fn sources(&self) -> impl ExactSizeIterator<Item = Range<u64>> {
+    pub fn sources(&self) -> impl ExactSizeIterator<Item = Range<u64>> + DoubleEndedIterator {
         self.extents.iter().map(Extent::sources)
     }
 

@@ -21,12 +21,14 @@ pub struct Counters {
     pub appends_unknown: u64,
     /// Bytes of blocks returned to readers.
     pub read_bytes: u64,
-    /// Those that were already in the read cache.
+    /// Those that were already in the cache.
     pub read_hit_bytes: u64,
-    /// Those that came from the write cache, or waited for the disk.
+    /// Those that waited for the disk.
     pub read_miss_bytes: u64,
     /// Bytes read from the disk for readers, including read-ahead.
     pub read_disk_bytes: u64,
+    /// The requests that have read them.
+    pub read_disk_requests: u64,
     /// Bytes copied in memory for readers.
     pub read_copied_bytes: u64,
     /// Durable journal writes.
@@ -44,6 +46,8 @@ pub struct Counters {
 pub struct ReadCacheUsage {
     /// In use.
     pub bytes: u64,
+    /// Evicted, but still held by replies.
+    pub held_bytes: u64,
     /// The most that it may use.
     pub limit_bytes: u64,
     /// Freed to make room, since the start.

@@ -1,20 +1,18 @@
-//! Serves fetches through the read cache, and fills it from the write cache or the disk.
+//! Serves fetches through the cache, and fills it from the disk.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::cache::Tier;
-use super::found::cached;
 use super::load::{Pending, ReadResult};
 use super::locate::{Job, ReadRequest, Step};
-use super::piece::{Piece, Reply};
 use super::purpose::FetchRequest;
 use super::{ReadEvent, Reader};
 use crate::InlineVec;
 use crate::id::{Index, Nanos, Offset};
 use crate::limits::SECTOR_SIZE;
+use crate::log::cache::{Bounds, Reply};
 use crate::shard::Source;
 use crate::shard::common::Slot;
 use crate::shard::replicas::Point;
@@ -34,7 +32,7 @@ pub(super) struct Fill {
     /// Bytes to read ahead from its offset on.
     pub(super) ahead_size: usize,
     /// While it reads: the file, and the positions at which another read would repeat this one.
-    reading: Option<(Source, Range<u64>)>,
+    pub(super) reading: Option<(Source, Range<u64>)>,
 }
 
 #[derive(Debug, Default)]
@@ -73,64 +71,40 @@ impl Reader<'_> {
         request: FetchRequest,
         last_max: Index,
     ) -> Option<InlineVec<Bytes>> {
-        let blocks = self.collect(slot, &(request, last_max), false);
+        let blocks = self.collect(slot, (request, last_max), None);
         if blocks.is_none() {
             self.wait_for_disk(slot, (request, last_max));
         }
-        self.reader.cache.evict();
         blocks
     }
 
-    /// Takes a reply's blocks from the read cache. Those that only the write cache has are added to it.
-    fn collect(&mut self, slot: Slot, fetch: &Fetch, has_waited: bool) -> Option<InlineVec<Bytes>> {
-        let (request, last_max) = *fetch;
-        let mut reply = Reply::new(request.from, last_max, request.size_max as usize);
-        let mut missed_size = 0;
-        loop {
-            let next_cached = self.reader.cache.extend(slot, &mut reply);
-            let Some(piece) = self.copy_recent(slot, fetch, &reply, next_cached) else {
-                break;
-            };
-            if !reply.take(&piece) {
-                break;
-            }
-            missed_size += piece.size;
-            self.reader.cache.insert(slot, piece, Tier::Recent, false);
-        }
-        reply.last()?;
-        if reply.has_met_read_ahead {
-            self.read_ahead(slot, reply.end(), self.cx.shape.read_ahead_size());
-        }
-        let counters = &mut self.cx.counters;
-        let missed_size = [missed_size, reply.size()][usize::from(has_waited)];
-        counters.read_miss_bytes += missed_size as u64;
-        counters.read_hit_bytes += (reply.size() - missed_size) as u64;
-        Some(reply.into_slices(&mut counters.read_copied_bytes))
-    }
-
-    /// Copies the blocks that continue a reply out of the write cache, up to the next cached piece. Slices
-    /// of it never reach a client: a few stalled readers could hold the memory that appends need.
-    fn copy_recent(
+    /// Takes a reply's blocks from the cache. `read` has those of the fill that it has waited for, which a small
+    /// cache may lack.
+    fn collect(
         &mut self,
         slot: Slot,
-        (request, last_max): &Fetch,
-        reply: &Reply,
-        next_cached: Option<Index>,
-    ) -> Option<Piece> {
-        let group = &self.replicas.groups[slot];
-        let first = match reply.last() {
-            Some(last) => last.next(),
-            None => group.tail().index_of_offset(reply.end())?,
-        };
-        if !reply.fits(first, group.tail().entry(first)?.size as usize) {
-            return None;
+        fetch: Fetch,
+        read: Option<&[Bytes]>,
+    ) -> Option<InlineVec<Bytes>> {
+        let mut reply = Reply::new(fetch.0.from, fetch.1, fetch.0.size_max as usize);
+        self.extend(slot, &mut reply);
+        if read.is_some_and(|it| reply.take(it)) {
+            self.extend(slot, &mut reply);
         }
-        let last = next_cached.map_or(*last_max, |next| Index(next.0 - 1).min(*last_max));
-        let room = (request.size_max as usize).saturating_sub(reply.size());
-        // Small pieces waste little in a reply that starts or ends inside one.
-        let size_max = room.min(self.cx.shape.piece_size());
-        let found = cached(group, &self.replicas.journal, first, last, size_max)?;
-        Some(Piece::new(found, &mut self.cx.counters.read_copied_bytes))
+        if reply.has_met_read_ahead {
+            self.read_ahead(slot, reply.end, self.cx.shape.read_ahead_size());
+        }
+        match read {
+            Some(_) => self.cx.counters.read_miss_bytes += reply.size as u64,
+            None => self.cx.counters.read_hit_bytes += reply.size as u64,
+        }
+        (reply.size > 0).then_some(reply.slices)
+    }
+
+    pub(crate) fn extend(&mut self, slot: Slot, reply: &mut Reply) {
+        self.index_written(slot);
+        let log = self.replicas.groups[slot].id();
+        self.replicas.journal.cache.extend(log, reply);
     }
 
     fn wait_for_disk(&mut self, slot: Slot, fetch: Fetch) {
@@ -167,7 +141,7 @@ impl Reader<'_> {
                 });
         if is_behind_damage
             || from < group.trims().start()
-            || self.reader.cache.find(slot, from).is_some()
+            || (self.replicas.journal.cache.end_after(group.id(), from)).is_some()
         {
             return self.finish_fill(slot, from, ReadResult::Absent);
         }
@@ -189,7 +163,7 @@ impl Reader<'_> {
             Err(wanted) => wanted,
         };
         if !self.replicas.is_journal_idle(self.cx.now) {
-            wanted.shrink_to(self.cx.shape.piece_size());
+            wanted.shrink_to(self.cx.shape.busy_read_size());
         }
         // The next read starts in this one's last sector.
         let span = wanted.size.saturating_sub(SECTOR_SIZE).max(1) as u64;
@@ -223,33 +197,33 @@ impl Reader<'_> {
                 .damaged
                 .insert(slot, (point, from, self.cx.now));
         }
+        let mut read = InlineVec::new();
         if let ReadResult::Found(found) = result
             && found.last >= group.first_kept()
+            && let Some(last) = found.slices.last()
         {
-            let tier = match found.first <= group.segmented() {
-                true => Tier::Segment,
-                false => Tier::Recent,
-            };
-            let piece = Piece::new(found, &mut self.cx.counters.read_copied_bytes);
-            let (end, ahead_size) = (piece.end, fill.ahead_size.saturating_sub(piece.size));
-            if end > start {
-                let is_unread = fill.is_sequential;
-                self.reader.cache.insert(slot, piece, tier, is_unread);
-                self.read_ahead(slot, end, ahead_size);
-            }
+            let (end, ahead_size) = (
+                Bounds::of(last).end,
+                fill.ahead_size.saturating_sub(found.size()),
+            );
+            (found.slices.iter()).for_each(|it| self.index_read(slot, it, fill.is_sequential));
+            self.read_ahead(slot, end, ahead_size);
+            read = found.slices;
         }
         self.reader.fills.waiting_count -= fill.waiting.len();
         let mut others = Vec::new();
         for fetch in fill.waiting {
             let request = fetch.0;
             let is_kept = request.from >= start;
-            match is_kept.then(|| self.collect(slot, &fetch, true)).flatten() {
+            match is_kept
+                .then(|| self.collect(slot, fetch, Some(&read)))
+                .flatten()
+            {
                 // It had joined a read that ended before its offset.
                 None if is_kept && request.from != from => others.push(fetch),
                 blocks => self.report(slot, ReadEvent::Fetched(request, blocks)),
             }
         }
-        self.reader.cache.evict();
         for fetch in others {
             self.wait_for_disk(slot, fetch);
         }

@@ -1,4 +1,4 @@
-//! The blocks that a read returns, and how they are taken from the write cache or a journal read.
+//! The blocks that a read returns, and how they are taken from the cache's window or a journal read.
 
 use std::ops::Range;
 
@@ -19,27 +19,11 @@ pub(crate) struct Found {
     pub(crate) first: Index,
     pub(crate) last: Index,
     pub(crate) slices: InlineVec<Bytes>,
-    /// The memory that these slices keep allocated.
-    pub(crate) memory_size: usize,
 }
-
-/// Marks slices of the journal's arenas. Appends need those, so they must not be kept for long.
-const MEMORY_OF_ARENAS: usize = usize::MAX;
 
 impl Found {
     pub(crate) fn size(&self) -> usize {
         self.slices.iter().map(Bytes::len).sum()
-    }
-
-    /// The blocks, and the memory that they keep allocated. It copies them if they are slices of the write
-    /// arenas, or would keep much more than they fill. Adds the bytes that it copies to `copied_size`.
-    pub(crate) fn into_owned(self, copied_size: &mut u64) -> (InlineVec<Bytes>, usize) {
-        let size = self.size();
-        if self.memory_size <= size + size / 2 {
-            return (self.slices, self.memory_size);
-        }
-        *copied_size += size as u64;
-        (InlineVec::from_iter([join(&self.slices)]), size)
     }
 
     pub(crate) fn count(&self) -> u32 {
@@ -72,15 +56,14 @@ impl Found {
         size
     }
 
-    /// An empty result that starts at a point of a read.
-    pub(super) fn behind(before: &Point, read: &ReadBuffer) -> Self {
+    /// An empty result that starts at a point.
+    pub(super) fn behind(before: &Point) -> Self {
         Self {
             prev_index: before.prev_index,
             prev_term: before.prev_term,
             first: before.prev_index.next(),
             last: before.prev_index,
             slices: InlineVec::new(),
-            memory_size: read.memory_size,
         }
     }
 
@@ -164,7 +147,6 @@ pub(crate) fn cached(
         first,
         last: Index(next.0 - 1),
         slices,
-        memory_size: MEMORY_OF_ARENAS,
     })
 }
 
@@ -203,7 +185,6 @@ pub(super) fn from_journal(
         first,
         last: Index(next.0 - 1),
         slices: InlineVec::from_iter([bytes.slice(skip..at)]),
-        memory_size: read.memory_size,
     })
 }
 
@@ -212,17 +193,16 @@ pub(super) fn from_journal(
 pub struct ReadBuffer {
     /// The file's bytes, in order. A block that spans two slices costs a copy.
     pub slices: InlineVec<Bytes>,
-    /// The bytes that were read to get them.
+    /// The bytes that were read to get them, and the requests for those.
     pub disk_size: usize,
-    /// The memory that the slices keep allocated.
-    pub memory_size: usize,
+    pub request_count: usize,
 }
 
 impl ReadBuffer {
     pub(crate) fn of(bytes: Bytes) -> Self {
         Self {
             disk_size: bytes.len(),
-            memory_size: bytes.len(),
+            request_count: 1,
             slices: InlineVec::from_iter([bytes]),
         }
     }
@@ -231,12 +211,7 @@ impl ReadBuffer {
     pub(super) fn contiguous(&self) -> Bytes {
         match &self.slices[..] {
             [only] => only.clone(),
-            slices => join(slices),
+            slices => slices.concat().into(),
         }
     }
-}
-
-/// Copies slices into one allocation of their exact size.
-pub(super) fn join(slices: &[Bytes]) -> Bytes {
-    slices.concat().into()
 }

@@ -34,12 +34,12 @@ pub(super) enum Pending {
     Raw(RawPurpose),
     /// The chunk of the journal that starts here.
     Chunk(Lsn),
-    /// For the read cache's fill at this offset.
+    /// For the cache's fill at this offset.
     Fill(Offset, Job),
 }
 
 impl Reader<'_> {
-    /// Starts a job, which bypasses the read cache. Returns its result if it needs no disk read.
+    /// Starts a job, which bypasses the cache's index. Returns its result if it needs no disk read.
     #[must_use]
     pub(crate) fn read_blocks(
         &mut self,
@@ -80,10 +80,21 @@ impl Reader<'_> {
             }
             (slot, Pending::Fill(from, mut job)) => {
                 self.cx.counters.read_disk_bytes += read.disk_size as u64;
+                self.cx.counters.read_disk_requests += read.request_count as u64;
                 let step = self.take_loaded(slot, &mut job, read);
                 self.resume_fill(slot, from, job, step);
             }
         }
+    }
+
+    /// A joint read has taken the place of a fill's read.
+    pub(crate) fn on_load_skipped(&mut self, load: LoadId) {
+        let Some((slot, Pending::Fill(from, _))) = self.reader.in_flight.remove(&load) else {
+            unreachable!("only a fill's read is skipped")
+        };
+        let fill = self.reader.fills.all.get_mut(&(slot, from));
+        fill.expect("a fill outlives its job").reading = None;
+        self.start_fill(slot, from);
     }
 
     pub(super) fn on_job_loaded(

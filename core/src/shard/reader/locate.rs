@@ -1,4 +1,4 @@
-//! Locates blocks: in the write cache, else in the journal, else in segments.
+//! Locates blocks: in the cache's window, else in the journal, else in segments.
 //!
 //! A `Job` is a state machine that requests one read at a time and validates what comes back.
 
@@ -112,9 +112,9 @@ pub(crate) struct Job {
     reading: Option<Reading>,
     learned: Option<Learned>,
     tries: u8,
-    /// Bypasses the write cache.
+    /// Bypasses the cache.
     is_cold: bool,
-    /// Keeps all blocks of its last segment read, for the read cache.
+    /// Keeps all blocks of its last segment read, for the cache.
     is_fill: bool,
 }
 
@@ -393,18 +393,11 @@ impl Job {
             }
             has_wanted |= self.is_wanted(header);
             if has_wanted || self.is_fill {
-                let found = found.get_or_insert_with(|| Found::behind(&place, read));
+                let found = found.get_or_insert_with(|| Found::behind(&place));
                 found.push(header.index, &bytes, at..at + size);
                 found_size += size;
             }
-            place = Point {
-                number: from.number,
-                position: place.position + u64::from(header.size),
-                prev_index: header.index,
-                prev_term: header.term,
-                prev_sum: Some(header.sum),
-                next_offset: header.next_offset(),
-            };
+            place = Point::after(from.number, place.position + u64::from(header.size), header);
             before = place;
         };
         // Blocks before a corrupt one are returned. The next read reports the corruption.
@@ -449,7 +442,7 @@ fn is_next(header: &BlockHeader, before: &Point) -> bool {
 }
 
 /// Whether a block is consistent with the segment's known last block.
-fn is_within(header: &BlockHeader, extent: &Extent) -> bool {
+pub(super) fn is_within(header: &BlockHeader, extent: &Extent) -> bool {
     header.index < extent.last || (header.index, header.sum) == (extent.last, extent.sum)
 }
 

@@ -1,20 +1,20 @@
-//! Reads blocks from the write cache, the journal or segments. Only fetches use the read cache, so scrub,
-//! repair and peers see the disk.
+//! Reads blocks from the cache's window, the journal or segments. Only fetches use the rest of the cache, so
+//! scrub, repair and peers see the disk.
 //!
 //! A read that memory can serve returns its result at once. Any other ends with a [`ReadEvent`].
 
-mod cache;
 mod fill;
 mod found;
+mod indexing;
 mod load;
 mod locate;
-mod piece;
 mod purpose;
 mod read_ahead;
 mod read_back;
 
 pub use found::ReadBuffer;
 pub(super) use found::{Found, cached, same_run};
+pub use indexing::SpanPart;
 pub(super) use load::ReadResult;
 pub(super) use locate::{Corruption, Job, Want};
 pub(super) use purpose::{
@@ -26,13 +26,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::LoadId;
-use super::common::{Context, ReadCacheUsage, Slot};
+use super::common::{Context, Slot};
 use super::replicas::ReplicasState;
+use super::{LoadId, Request};
 use crate::InlineVec;
-use crate::id::{Nanos, Offset};
+use crate::id::Offset;
 use crate::limits::LOAD_COUNT_MAX;
-use cache::Cache;
 use fill::Fills;
 use load::Pending;
 use read_ahead::ReadAhead;
@@ -51,7 +50,6 @@ pub(super) enum ReadEvent {
 pub(super) struct ReaderState {
     last_id: u64,
     in_flight: BTreeMap<LoadId, (Slot, Pending)>,
-    cache: Cache,
     fills: Fills,
     ahead: ReadAhead,
     pub(super) read_back: read_back::ReadBack,
@@ -59,25 +57,6 @@ pub(super) struct ReaderState {
 }
 
 impl ReaderState {
-    pub(super) fn new(cache_size: usize) -> Self {
-        let mut reader = Self::default();
-        reader.set_cache_limit(cache_size);
-        reader.cache.scan_size = 4 * cache_size;
-        reader
-    }
-
-    pub(super) fn set_cache_limit(&mut self, size: usize) {
-        self.cache.set_limit(size);
-    }
-
-    pub(super) fn cache_usage(&self) -> ReadCacheUsage {
-        ReadCacheUsage {
-            bytes: self.cache.size() as u64,
-            limit_bytes: self.cache.target() as u64,
-            evicted_bytes: self.cache.evicted_size(),
-        }
-    }
-
     pub(super) fn event_count(&self) -> usize {
         self.events.len()
     }
@@ -90,20 +69,18 @@ impl ReaderState {
         !self.in_flight.is_empty()
     }
 
+    pub(super) fn is_fill(&self, load: LoadId) -> bool {
+        matches!(self.in_flight.get(&load), Some((_, Pending::Fill(..))))
+    }
+
     pub(super) fn is_reading_group(&self, slot: Slot) -> bool {
         self.in_flight.values().any(|(of, _)| *of == slot)
             || self.fills.has_any(slot)
             || self.read_back.has_job_of(slot)
     }
 
-    /// Drops all of a log's blocks from the read cache.
-    pub(super) fn uncache(&mut self, slot: Slot) {
+    pub(super) fn on_rebuilt(&mut self, slot: Slot) {
         self.fills.damaged.remove(&slot);
-        self.uncache_before(slot, Offset(u64::MAX));
-    }
-
-    pub(super) fn uncache_before(&mut self, slot: Slot, start: Offset) {
-        self.cache.drop_through(slot, start);
     }
 
     /// Whether client reads must wait, so that peers and segment writes keep their share.
@@ -113,7 +90,7 @@ impl ReaderState {
 
     /// `replica_count` is the number of replicas, on all nodes, of this shard's logs.
     #[cfg(feature = "sim")]
-    pub(super) fn assert_invariants(&self, replicas: &ReplicasState, replica_count: usize) {
+    pub(super) fn assert_invariants(&self, replica_count: usize) {
         // Beyond the clients' limit: one read per replica, scrub, rebuild and read-ahead.
         let internal = replica_count + 2 + read_ahead::FILL_COUNT_MAX;
         assert!(
@@ -121,10 +98,6 @@ impl ReaderState {
                 && self.fills.waiting_count <= LOAD_COUNT_MAX,
             "reads exceed their limit"
         );
-        self.cache.assert_invariants(|slot, piece| {
-            let group = &replicas.groups[slot];
-            piece.last <= group.raft().commit() && piece.end > group.trims().start()
-        });
     }
 }
 
@@ -137,16 +110,20 @@ pub(super) struct Reader<'a> {
 
 impl Reader<'_> {
     pub(super) fn end_turn(&mut self) {
+        self.index_committed();
         self.advance_read_ahead();
-        if self.reader.cache.is_releasing() {
-            self.reader.cache.release();
+        while let Some(size) = self.replicas.journal.cache.order_slab() {
+            self.cx.ask(Request::AllocateSlab(size));
+        }
+        while let Some(slab) = self.replicas.journal.cache.take_surplus() {
+            self.cx.ask(Request::FreeSlab(slab));
         }
     }
 
-    pub(super) fn deadline(&self) -> Option<Nanos> {
-        match self.reader.cache.is_releasing() {
-            true => Some(self.cx.now),
-            false => self.read_ahead_deadline(),
-        }
+    /// Drops all of a log's blocks from the cache.
+    pub(super) fn uncache(&mut self, slot: Slot) {
+        self.reader.fills.damaged.remove(&slot);
+        let log = self.replicas.groups[slot].id();
+        (self.replicas.journal.cache).drop_before(log, Offset(u64::MAX));
     }
 }

@@ -1,7 +1,7 @@
 //! Reads segments into the cache ahead of sequential readers.
 //!
-//! A fetch that starts where a disk read ended begins read-ahead, and the first fetch that reaches a piece
-//! which was read ahead continues it. While the journal is busy, such reads take turns at the
+//! A fetch that starts where a disk read ended begins read-ahead, and the first fetch that reaches blocks
+//! which were read ahead continues it. While the journal is busy, such reads take turns at the
 //! shard's pace.
 
 use std::collections::VecDeque;
@@ -37,11 +37,14 @@ impl ReadAhead {
 impl Reader<'_> {
     /// Queues a read if fewer than `size` bytes from an offset on are cached.
     pub(super) fn read_ahead(&mut self, slot: Slot, mut from: Offset, mut size: usize) {
-        let cache = &self.reader.cache;
+        let (cache, log) = (
+            &self.replicas.journal.cache,
+            self.replicas.groups[slot].id(),
+        );
         while size > 0
-            && let Some(piece) = cache.find(slot, from)
+            && let Some((end, cached_size)) = cache.end_after(log, from)
         {
-            (from, size) = (piece.end, size.saturating_sub(piece.size));
+            (from, size) = (end, size.saturating_sub(cached_size));
         }
         if size == 0 || self.replicas.groups[slot].is_stopped() || !self.needs_segment(slot, from) {
             return;
@@ -53,13 +56,15 @@ impl Reader<'_> {
         }
         // More than this would be evicted before it is read.
         let coming_size = (fills.len() + 1) * (self.cx.shape.segment_read_size / 2);
-        if fills.len() < FILL_COUNT_MAX && cache.unread_size() + coming_size <= cache.target() / 3 {
+        if fills.len() < FILL_COUNT_MAX
+            && cache.unread_size() + coming_size <= cache.read_capacity() / 2
+        {
             fills.entry((slot, from)).or_default().ahead_size = size;
             self.queue_fill(slot, from);
         }
     }
 
-    /// Whether the block with this offset is in a segment, and not in the write cache.
+    /// Whether the block with this offset is in a segment, and not in the cache's window.
     pub(super) fn needs_segment(&self, slot: Slot, offset: Offset) -> bool {
         let group = &self.replicas.groups[slot];
         let Some(index) = group.tail().index_of_offset(offset) else {
@@ -96,7 +101,7 @@ impl Reader<'_> {
         }
     }
 
-    pub(super) fn read_ahead_deadline(&self) -> Option<Nanos> {
+    pub(crate) fn read_ahead_deadline(&self) -> Option<Nanos> {
         let ahead = &self.reader.ahead;
         ahead.queue.front()?;
         if !self.cx.pace.is_behind && self.replicas.is_journal_idle(self.cx.now) {

@@ -9,6 +9,7 @@ use std::ops::Range;
 use crate::id::{Index, Offset, Term, UnixSeconds};
 use crate::limits::{SECTOR_SIZE, SEGMENT_INDEX_COUNT_MAX};
 use crate::log::Base;
+use crate::log::block::BlockHeader;
 use crate::log::footer::{FooterBuilder, SegmentPoint};
 use crate::log::segment::SegmentHeader;
 use crate::shard::Retention;
@@ -41,6 +42,17 @@ impl Point {
             prev_term: point.previous_term,
             prev_sum: None,
             next_offset: point.first_offset,
+        }
+    }
+
+    pub(crate) fn after(number: u32, position: u64, block: &BlockHeader) -> Self {
+        Self {
+            number,
+            position,
+            prev_index: block.index,
+            prev_term: block.term,
+            prev_sum: Some(block.sum),
+            next_offset: block.next_offset(),
         }
     }
 

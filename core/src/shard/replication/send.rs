@@ -52,7 +52,6 @@ impl Replication<'_> {
                 first,
                 last,
                 slices: InlineVec::new(),
-                memory_size: 0,
             };
             // A probe must not overtake the chunk that it asks about.
             let lane = match self.awaits_chunk(slot, to) {

@@ -173,7 +173,15 @@ impl Requests<'_> {
             };
         }
         let end = readable_end(group, &request);
-        if group.log().restoring.is_some() && request.isolation != Isolation::Archiver {
+        let cache = &self.replicas.journal.cache;
+        if bugs::is_on(Bug::CacheServesTrimmed)
+            && cache.end_after(group.id(), request.from).is_some()
+        {
+            let last = group.raft().commit();
+            if let Some(blocks) = self.reader().fetch(slot, request, last) {
+                self.reply_blocks(slot, &request, blocks);
+            }
+        } else if group.log().restoring.is_some() && request.isolation != Isolation::Archiver {
             self.reply_unavailable(slot, &request);
         } else if request.from < group.start()
             // An open transaction can hold the stable end among the archived records.
@@ -191,6 +199,11 @@ impl Requests<'_> {
             let stable =
                 (end < group.end_offset()).then(|| group.tail().index_of_offset(Offset(end.0 - 1)));
             let last = stable.flatten().unwrap_or(group.raft().commit());
+            let last = if bugs::is_on(Bug::CacheServesUncommitted) {
+                Index(u64::MAX)
+            } else {
+                last
+            };
             if let Some(blocks) = self.reader().fetch(slot, request, last) {
                 self.reply_blocks(slot, &request, blocks);
             }
@@ -268,6 +281,10 @@ impl Requests<'_> {
         let size = payload.iter().map(Bytes::len).sum();
         self.requests.fetched_size += size;
         self.cx.counters.read_bytes += size as u64;
+        if !self.replicas.journal.cache.may_lend() {
+            self.cx.counters.read_copied_bytes += size as u64;
+            payload = InlineVec::from_iter([payload.concat().into()]);
+        }
         if self.replicas.groups[slot].producers().state().time > 0 {
             if !request.reads_batches
                 && trusted_blocks(&payload).any(|block| block.needs_expansion())

@@ -206,8 +206,11 @@ impl Requests<'_> {
             (self.requests.committed_tiers).push(self.replicas.groups[slot].id());
         }
         let start = self.replicas.groups[slot].trims().start();
-        if std::mem::replace(&mut self.requests.logs[slot].cache_start, start) != start {
-            self.reader.uncache_before(slot, start);
+        if std::mem::replace(&mut self.requests.logs[slot].cache_start, start) != start
+            && !bugs::is_on(Bug::CacheServesTrimmed)
+        {
+            let log = self.replicas.groups[slot].id();
+            self.replicas.journal.cache.drop_before(log, start);
         }
         self.wake_waiting(slot);
     }

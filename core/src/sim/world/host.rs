@@ -18,6 +18,9 @@ impl World<'_> {
             | Event::Learn(_)
             | Event::ColdRead(..)
             | Event::Offer(..)
+            | Event::SpansRead(..)
+            | Event::LoadSkipped(_)
+            | Event::Slab(_)
             | Event::Import(..) => None,
             Event::ReadCacheSize(_) => Some("it is sent only at the start, before any check"),
             Event::CatalogRead(_) => Some("`read_catalog` passes it, without counting a step"),
@@ -50,6 +53,8 @@ impl World<'_> {
         while let Some(request) = self.process(node).shard.take_request() {
             match request {
                 Request::Share(share) => self.begin_shared_task(node, SharedTask::Share(share)),
+                Request::AllocateSlab(size) => self.process(node).ordered_slabs.push(size),
+                Request::FreeSlab(_) => {}
                 Request::Report(report) => self.process(node).reports.unsent.push(report),
                 Request::ColdRead(read) => self.read_archive(node, read),
                 Request::Imported(result) => self.on_imported(node, result),

@@ -473,7 +473,10 @@ impl<'s> World<'s> {
             DiskOperation::PackStep | DiskOperation::Shared(_) => {
                 unreachable!("it has its own handler")
             }
-            DiskOperation::Read(read) => Arrival::Loaded(read.load, self.read(node, &read)),
+            DiskOperation::Read(read) => match self.read_jointly(node, &read) {
+                Some(parts) => Arrival::SpansRead(parts, read.load),
+                None => Arrival::Loaded(read.load, self.read(node, &read)),
+            },
         }
     }
 

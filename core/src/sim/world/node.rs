@@ -25,9 +25,11 @@ use crate::log::WriteId;
 use crate::log::ring::Ring;
 use crate::raft::Raft;
 use crate::router::{Envelope, Router};
+use crate::shard::SpanPart;
 use crate::shard::{
     ColdRead, ColdResult, Config, Effect, Effects, LoadId, LogName, SegmentWriteId, Shard, Voter,
 };
+use crate::shared::Announcements;
 use crate::sim::faults::operator::Reports;
 use crate::sim::plan::swarm::Swarm;
 use crate::topology::Topology;
@@ -46,6 +48,8 @@ pub(crate) enum Arrival {
     Offer(GroupId, Box<Offer>),
     /// The archive's answer to a fetch.
     ColdRead(Box<ColdRead>, ColdResult),
+    /// The blocks of a joint read, and the read that it has replaced.
+    SpansRead(Vec<SpanPart>, LoadId),
     /// A request of a restore, with its blocks.
     Import(Box<Import>, Bytes),
     /// Bytes on an accepted connection.
@@ -123,6 +127,9 @@ pub(crate) struct Process {
     pub(super) services: NodeServices,
     /// A step of the background work on shared files is scheduled.
     pub(super) is_maintaining: bool,
+    /// The sizes of the slabs that the shard waits for. One arrives with each journal write.
+    pub(super) ordered_slabs: Vec<usize>,
+    pub(super) announcements: Announcements,
 }
 
 impl Process {
@@ -158,6 +165,8 @@ impl Process {
             packs: PackHost::new(),
             services: NodeServices::default(),
             is_maintaining: false,
+            ordered_slabs: Vec::new(),
+            announcements: Announcements::default(),
         }
     }
 

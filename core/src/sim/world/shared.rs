@@ -5,11 +5,11 @@
 use super::disk::shared::Limit;
 use super::network::Party;
 use super::node::{Arrival, DiskTrigger};
-use super::{DiskOperation, Event, World};
+use super::{DiskOperation, Event, PendingRead, World};
 use crate::id::Nanos;
 use crate::pack::{PackWrite, Segment};
-use crate::shard::{SegmentWriteId, Share};
-use crate::shared::Next;
+use crate::shard::{SegmentWriteId, Share, Source, SpanPart};
+use crate::shared::{Name, Next, ReadDisk};
 
 /// Runs are too short for the real delay of copies, so this clock is faster.
 const TIME_FACTOR: u64 = 16;
@@ -28,6 +28,32 @@ pub(crate) enum SharedTask {
 impl World<'_> {
     pub(super) fn begin_shared_task(&mut self, node: Party, task: SharedTask) {
         self.schedule_completion(node, DiskOperation::Shared(Box::new(task)));
+    }
+
+    /// Performs a joint read in place of a fetch's read, if a node would. Simulated files are too small for the cache's
+    /// size to limit that.
+    pub(super) fn read_jointly(
+        &mut self,
+        node: Party,
+        read: &PendingRead,
+    ) -> Option<Vec<SpanPart>> {
+        let Source::Segment { group, number } = read.source else {
+            return None;
+        };
+        let machine = &mut self.nodes[node];
+        let (process, disk) = (machine.process.as_mut()?, &machine.disk);
+        process.shard.query().read_capacity(read.load)?;
+        let spans = disk.shared_files().cached((group, number))?;
+        let spans = &spans[spans.partition_point(|it| it.range().end <= read.position)..];
+        let mut joint =
+            (process.announcements).on_read(self.now, spans, read.position, usize::MAX)?;
+        let mut parts = Vec::new();
+        for (position, size) in Vec::from_iter(joint.requests()) {
+            let mut bytes = vec![0; size];
+            let _ = ReadDisk::read(disk, Name::Shared(joint.file()), position, &mut bytes);
+            parts.extend(joint.on_read(&process.shard.place_read(read.load, bytes.into())));
+        }
+        Some(parts)
     }
 
     /// Starts the background work, unless it is running or has no file.

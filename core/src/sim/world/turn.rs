@@ -334,7 +334,12 @@ impl World<'_> {
             Arrival::Stop => self.step(node, Input::Stop),
             Arrival::IdentitiesStored => self.step(node, Input::PinsStored),
             Arrival::MarkerStored => self.step(node, Input::PersistStored),
-            Arrival::Stored(write) => self.step(node, Input::Stored(write)),
+            Arrival::Stored(write) => {
+                if let Some(size) = self.process(node).ordered_slabs.pop() {
+                    self.tell(node, Event::Slab(crate::shard::Slab::new(size)))?;
+                }
+                self.step(node, Input::Stored(write))
+            }
             Arrival::SegmentStored(write, true) => self.step(node, Input::SegmentStored(write)),
             Arrival::SegmentStored(write, false) => {
                 let shortage = match write.0 % 8 {
@@ -346,7 +351,13 @@ impl World<'_> {
             }
             Arrival::Loaded(load, bytes) => {
                 self.marks.loads += 1;
+                let bytes = self.process(node).shard.place_read(load, bytes);
                 self.step(node, Input::Loaded { load, bytes })
+            }
+            Arrival::SpansRead(parts, load) => {
+                self.marks.loads += 1;
+                self.tell(node, Event::SpansRead(&[], &parts))?;
+                self.tell(node, Event::LoadSkipped(load))
             }
         }
     }

@@ -1,10 +1,11 @@
-//! The read cache: what readers share, what a scan may evict, and what is never served from it.
+//! The cache: what readers share, what a replay may evict, what they may hold, and what is never served from it.
 
 use ringwood_core::frame::code::{FetchOutcome, ReadMode};
 use ringwood_core::shard::{Effect, Shape};
 
 use super::rebuild::{LOG, cold, read_on};
 use crate::support::block::positions;
+use crate::support::wire::record;
 use crate::support::{Bench, SHAPE};
 
 const RECORD_SIZE: usize = 30_000;
@@ -46,21 +47,83 @@ fn concurrent_misses_share_one_read_even_without_a_cache() {
 }
 
 #[test]
-fn recent_blocks_are_copied_once_and_outlast_a_scan() {
-    let (mut bench, count) = cold();
-    bench.set_read_cache_size(1 << 20);
-    bench.fill(2, 0..8, RECORD_SIZE);
-    let recent = bench.fetch(2, 0);
-    assert!(recent.len() > 8 * RECORD_SIZE);
-    // The write cache moves on.
-    bench.fill(LOG, count..count + 60, RECORD_SIZE);
-    assert!(read_on(&mut bench, 0, count - 20) >= count - 20);
+fn written_blocks_are_served_without_a_disk_read_or_a_copy() {
+    let mut bench = Bench::new();
+    bench.set_read_cache_size(LARGE);
+    let count = bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
+    assert_eq!(read_on(&mut bench, 0, count), count);
+    let it = bench.observe().counters;
+    assert_eq!(
+        (it.read_disk_bytes, it.read_copied_bytes, it.read_miss_bytes),
+        (0, 0, 0)
+    );
+    assert!(it.read_hit_bytes > 8 << 20);
+}
+
+#[test]
+fn a_replay_leaves_the_newest_blocks_in_the_cache() {
+    let mut bench = Bench::new();
+    bench.set_read_cache_size(8 << 20);
+    let count = bench.fill_to_segment(LOG, 4, 0, RECORD_SIZE);
+    bench.fill(2, 0..150, RECORD_SIZE);
+    assert_eq!(read_on(&mut bench, 0, count), count);
     let before = bench.observe();
-    assert!(before.read_cache.evicted_bytes > 2 << 20 && before.read_cache.bytes <= 1 << 20);
-    assert!(bench.fetch(2, 0) == recent);
-    let after = bench.observe().counters;
-    assert_eq!(after.read_miss_bytes, before.counters.read_miss_bytes);
-    assert_eq!(after.read_copied_bytes, before.counters.read_copied_bytes);
+    assert!(before.counters.read_disk_bytes > 12 << 20 && before.read_cache.bytes <= 8 << 20);
+    assert_eq!(
+        bench.read(2, 0..150, |at| record(RECORD_SIZE, at as u8)),
+        150
+    );
+    assert_eq!(
+        bench.observe().counters.read_disk_bytes,
+        before.counters.read_disk_bytes
+    );
+}
+
+#[test]
+fn a_reader_that_holds_the_whole_cache_stops_no_append_and_keeps_its_bytes() {
+    let mut bench = Bench::new();
+    bench.set_read_cache_size(4 << 20);
+    bench.fill(LOG, 0..120, RECORD_SIZE);
+    bench.held_slices = Some(Vec::new());
+    assert_eq!(read_on(&mut bench, 0, 120), 120);
+    let expected = bench.held_slices.as_ref().unwrap().concat();
+    for at in (120..600).step_by(20) {
+        bench.fill(LOG, at..at + 20, RECORD_SIZE);
+        assert_eq!(read_on(&mut bench, at, at + 20), at + 20);
+    }
+    // Further replies are copies, so the reader holds no more than the cache had.
+    let it = bench.observe();
+    assert!(
+        (2 << 20..8 << 20).contains(&it.read_cache.held_bytes)
+            && it.counters.read_copied_bytes > 4 << 20
+    );
+    assert!(
+        bench
+            .held_slices
+            .take()
+            .unwrap()
+            .concat()
+            .starts_with(&expected)
+    );
+    bench.fill(LOG, 600..620, RECORD_SIZE);
+    assert_eq!(bench.observe().read_cache.held_bytes, 0);
+}
+
+#[test]
+fn a_lower_limit_frees_the_oldest_blocks() {
+    let mut bench = Bench::new();
+    bench.set_read_cache_size(LARGE);
+    let count = bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
+    assert!(bench.slab_count > 32);
+    bench.set_read_cache_size(2 << 20);
+    bench.turns(8);
+    assert!(
+        bench.slab_count <= 8 + SHAPE.arena_count as isize
+            && bench.observe().read_cache.bytes <= 2 << 20
+    );
+    assert_eq!(read_on(&mut bench, count - 50, count), count);
+    assert_eq!(bench.observe().counters.read_disk_bytes, 0);
+    assert_eq!(read_on(&mut bench, 0, count), count);
 }
 
 #[test]
@@ -77,7 +140,7 @@ fn a_trim_frees_its_blocks() {
 }
 
 #[test]
-fn a_scrub_sees_the_disk_and_the_rebuilt_segment_is_read_again() {
+fn a_scrub_sees_the_disk_while_the_cache_has_the_blocks() {
     let (mut bench, count) = cold();
     bench.set_read_cache_size(LARGE);
     read_on(&mut bench, 0, count);
@@ -87,22 +150,18 @@ fn a_scrub_sees_the_disk_and_the_rebuilt_segment_is_read_again() {
     bench.scrub();
     bench.turns(500);
     assert_eq!(bench.damage(), (1, 1));
-    assert_eq!(bench.observe().read_cache.bytes, 0);
     assert_eq!(read_on(&mut bench, 0, count), count);
 }
 
 #[test]
-fn the_cache_grows_for_a_repeated_scan_but_not_for_a_single_one() {
-    let mut bench = Bench::new();
-    let count = bench.fill_to_segment(LOG, 3, 0, RECORD_SIZE) - 16;
-    bench.restart();
+fn a_second_replay_reads_nothing_from_the_disk() {
+    let (mut bench, count) = cold();
     bench.set_read_cache_size(LARGE);
-    let [first, second, third] = [(); 3].map(|()| {
-        assert!(read_on(&mut bench, 0, count) >= count);
-        bench.observe()
+    let [first, second] = [(); 2].map(|()| {
+        assert_eq!(read_on(&mut bench, 0, count), count);
+        bench.observe().counters.read_disk_bytes
     });
-    assert!(first.read_cache.bytes < 9 << 20 && second.read_cache.bytes > 11 << 20);
-    assert!(third.counters.read_disk_bytes < second.counters.read_disk_bytes + (1 << 20));
+    assert!(first > 4 << 20 && second == first);
 }
 
 #[test]

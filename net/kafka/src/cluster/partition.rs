@@ -123,7 +123,7 @@ impl<'a> Partition<'a> {
     }
 }
 
-/// A read from the leader that waits neither for records nor for the archive.
+/// A read from the leader that waits neither for records nor for the archive. Its page must not be kept.
 pub(crate) fn request(from: u64, size_max: usize, isolation: Isolation) -> ReadRequest {
     ReadRequest {
         from,
@@ -132,6 +132,7 @@ pub(crate) fn request(from: u64, size_max: usize, isolation: Isolation) -> ReadR
         mode: ReadMode::Committed,
         isolation,
         fails_fast: true,
+        borrows: true,
     }
 }
 

@@ -172,7 +172,7 @@ mod tests {
                         if random.bool() {
                             records.copied.extend_from_slice(&bytes);
                         } else {
-                            large.extend((bytes.len() >= 2048).then(|| bytes.clone()));
+                            large.extend((!bytes.is_empty()).then(|| bytes.clone()));
                             records.push(bytes);
                         }
                     }

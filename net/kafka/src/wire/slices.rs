@@ -1,11 +1,13 @@
 //! A response, or a part of one, that refers to large slices of other buffers in place of copying them.
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::pin::pin;
 
 use bytes::Bytes;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-/// A shorter slice costs less to copy than to pass to the kernel.
+/// Fewer encoded bytes cost less to copy than to pass to the kernel.
 const SHARED_SIZE_MIN: usize = 2 << 10;
 /// The kernel's limit for one vectored write.
 const WRITE_COUNT_MAX: usize = 1024;
@@ -50,11 +52,14 @@ impl Slices {
 
     /// The caller adds the slice's buffer to `retained_size`.
     pub(crate) fn push(&mut self, bytes: Bytes) {
-        if bytes.len() < SHARED_SIZE_MIN {
-            self.copied.extend_from_slice(&bytes);
-        } else {
-            self.shared_size += bytes.len();
-            self.shared.push((self.copied.len(), bytes));
+        self.shared_size += bytes.len();
+        self.shared.push((self.copied.len(), bytes));
+    }
+
+    fn push_encoded(&mut self, all: &Bytes, range: Range<usize>) {
+        match range.len() < SHARED_SIZE_MIN {
+            true => self.copied.extend_from_slice(&all[range]),
+            false => self.push(all.slice(range)),
         }
     }
 
@@ -63,11 +68,11 @@ impl Slices {
         let (copied, mut start) = (Bytes::from(other.copied), 0);
         let shared_size = self.shared_size + other.shared_size;
         for (end, shared) in other.shared {
-            self.push(copied.slice(start..end));
+            self.push_encoded(&copied, start..end);
             self.push(shared);
             start = end;
         }
-        self.push(copied.slice(start..));
+        self.push_encoded(&copied, start..copied.len());
         let is_retained = self.shared_size > shared_size;
         self.retained_size += other.retained_size + if is_retained { copied.len() } else { 0 };
     }
@@ -84,16 +89,30 @@ impl Slices {
         all
     }
 
-    pub(crate) async fn write(&self, writer: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-        let mut all = self.io_slices();
+    /// Once `stalled` ends, the rest is written from a copy, and the shared slices are dropped.
+    pub(crate) async fn write(
+        self,
+        writer: &mut (impl AsyncWrite + Unpin),
+        stalled: impl Future,
+    ) -> io::Result<()> {
+        let (mut all, mut stalled) = (self.io_slices(), pin!(stalled));
         let mut rest = &mut all[..];
         while !rest.is_empty() {
             let first = &rest[..rest.len().min(WRITE_COUNT_MAX)];
-            match writer.write_vectored(first).await? {
-                0 => return Err(io::ErrorKind::WriteZero.into()),
-                size => IoSlice::advance_slices(&mut rest, size),
+            let size = tokio::select! {
+                biased;
+                size = writer.write_vectored(first) => size?,
+                _ = &mut stalled => break,
+            };
+            if size == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
             }
+            IoSlice::advance_slices(&mut rest, size);
         }
+        let copy = Vec::from_iter(rest.iter().map(|it| &**it)).concat();
+        drop(all);
+        drop(self);
+        writer.write_all(&copy).await?;
         writer.flush().await
     }
 }

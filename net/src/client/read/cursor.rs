@@ -267,6 +267,7 @@ impl Cursor {
         let (id, client) = (self.id()?, &self.client);
         let records = |wait| ReadRequest {
             fails_fast: false,
+            borrows: false,
             from: self.from,
             size_max: FETCH_SIZE_MAX,
             wait,

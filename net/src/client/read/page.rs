@@ -57,6 +57,9 @@ pub struct ReadRequest {
     /// Whether it fails at once with [`FetchError::Unavailable`], and does not wait for the archive. Damage
     /// there is then reported at once too.
     pub fails_fast: bool,
+    /// Whether the page may refer to the cache of a node in this process. The caller must then drop it soon, or once
+    /// [that memory is wanted](crate::memory::wanted_back).
+    pub borrows: bool,
 }
 
 impl ReadRequest {
@@ -70,6 +73,7 @@ impl ReadRequest {
             mode: ReadMode::Linearizable,
             isolation: Isolation::None,
             fails_fast: false,
+            borrows: false,
         }
     }
 }
@@ -177,6 +181,7 @@ impl Client {
             },
             isolation: request.isolation,
             fails_fast: request.fails_fast,
+            borrows: request.borrows,
             answer,
         });
         async move { Ok(asked.await.ok_or(FetchError::Closed)??) }

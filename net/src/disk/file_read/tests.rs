@@ -114,7 +114,7 @@ fn a_linked_segment_is_read_as_slices_of_the_rings_buffers() {
             assert!(buffers.iter().any(holds), "a slice was copied");
         }
         // The large gaps are not read.
-        assert!((expected.len()..3 << 19).contains(&result.memory_size));
+        assert!((expected.len()..3 << 19).contains(&result.disk_size));
     }
 }
 

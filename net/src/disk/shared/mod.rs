@@ -1,6 +1,5 @@
 //! Performs the file operations of [`ringwood_core::shared`].
 
-mod prefetch;
 pub(crate) mod workers;
 
 use std::io::{self, ErrorKind};
@@ -147,9 +146,8 @@ impl Directory {
     }
 
     /// Opens a shared file for the event loop's reads; `None` if it is deleted or lost.
-    pub(super) fn open_shared(&self, file: u64, is_cached: bool) -> Result<Option<File>, IoError> {
-        let mut flags = OFlags::RDONLY | OFlags::NONBLOCK;
-        flags.set(self.access.flags(), !is_cached);
+    pub(crate) fn open_shared(&self, file: u64) -> Result<Option<File>, IoError> {
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | self.access.flags();
         let opened = self.open_at(&shared_path(Name::Shared(file)), flags);
         match opened.and_then(make_blocking) {
             Ok(fd) => Ok(Some(fd.into())),

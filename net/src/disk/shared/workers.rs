@@ -1,4 +1,4 @@
-//! The worker threads that read maps and shared files, and that return the space of shared files.
+//! The worker threads that read maps, and that return the space of shared files.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,7 +8,6 @@ use ringwood_core::limits::LOAD_COUNT_MAX;
 use ringwood_core::pack::Segment;
 use ringwood_core::shared::{Next, SharedFiles, Spans, Usage};
 
-use super::prefetch::Prefetch;
 use crate::clock;
 use crate::disk::{Directory, DiskError};
 use crate::ring::Waker;
@@ -27,7 +26,6 @@ type Step = (Result<Next, DiskError>, Usage);
 #[derive(Debug)]
 pub(crate) struct SharedWorkers {
     pub(crate) files: Arc<SharedFiles>,
-    pub(crate) prefetch: Prefetch,
     loader: Worker<Segment, (Segment, Result<Spans, DiskError>)>,
     loading: BTreeSet<Segment>,
     /// Takes the bytes that a step may copy.
@@ -45,7 +43,6 @@ impl SharedWorkers {
         files: &Arc<SharedFiles>,
         waker: &Waker,
     ) -> std::io::Result<Self> {
-        let prefetch = Prefetch::start(directory.path().into(), waker.clone())?;
         let (own_directory, own_files) = (Arc::clone(directory), Arc::clone(files));
         let load = move |segment| (segment, own_files.load(&own_directory.shared(), segment));
         let (directory, own_files) = (Arc::clone(directory), Arc::clone(files));
@@ -58,7 +55,6 @@ impl SharedWorkers {
         };
         Ok(Self {
             files: Arc::clone(files),
-            prefetch,
             loader: Worker::start("maps", LOAD_COUNT_MAX, waker.clone(), load)?,
             loading: BTreeSet::new(),
             maintainer: Worker::start("shared", 1, waker.clone(), maintain)?,
@@ -77,9 +73,9 @@ impl SharedWorkers {
         spans
     }
 
-    /// Whether any spans or a shared file have been read since the last call.
-    pub(crate) fn take_loaded(&mut self, now: Nanos) -> Result<bool, DiskError> {
-        let mut has_any = Ok(self.prefetch.take_fetched(now));
+    /// Whether any spans have been read since the last call.
+    pub(crate) fn take_loaded(&mut self) -> Result<bool, DiskError> {
+        let mut has_any = Ok(false);
         while let Some((segment, spans)) = self.loader.take() {
             self.loading.remove(&segment);
             has_any = has_any.and(spans).map(|_| true);

@@ -254,3 +254,35 @@ fn dropping_a_ring_frees_operations_in_flight() {
             .all(|lease| lease.iter().all(|byte| *byte == 7))
     );
 }
+
+#[test]
+fn a_stalled_send_releases_its_buffers_and_continues_from_a_copy() {
+    let (mut ring, (near, far)) = (ring(), pair());
+    near.stop_zero_copy();
+    let sent: Bytes = (0..16 << 20).map(|at: u32| (at % 251) as u8).collect();
+    let send = ring.send(
+        Token(1),
+        &near,
+        sent.chunks(30_000).map(|it| sent.slice_ref(it)),
+    );
+    turn_until(&mut ring, |_| far.has_unread());
+    assert!(!sent.is_unique());
+    ring.copy_unsent(send);
+    turn_until(&mut ring, |_| sent.is_unique());
+    let (mut received, mut is_sent) = (Vec::new(), false);
+    ring.receive_once(Token(2), &far);
+    while received.len() < sent.len() || !is_sent {
+        for completion in all(&mut ring) {
+            match completion.result.unwrap() {
+                Outcome::Received(lease) => received.extend_from_slice(&lease),
+                outcome => {
+                    assert!(matches!(outcome, Outcome::Sent(size) if size == 16 << 20));
+                    is_sent = true;
+                    continue;
+                }
+            }
+            ring.receive_once(Token(2), &far);
+        }
+    }
+    assert!(received == sent);
+}

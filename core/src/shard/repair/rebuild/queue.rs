@@ -248,7 +248,7 @@ impl Repair<'_> {
                 .with_blocks_sum(group.segments().growing().blocks_sum()),
         };
         group.on_segment_rebuilt(rebuilt.file, built);
-        self.reader.uncache(task.slot);
+        self.reader.on_rebuilt(task.slot);
         for gap in &rebuilt.gaps {
             group.on_reentry_found(gap.behind);
         }

@@ -56,6 +56,9 @@ pub(crate) struct Group {
     are_loss_flags_due: bool,
     /// Raft must be flushed at the end of the turn.
     is_dirty: bool,
+    /// The last block that was offered to the cache's index, and whether `ReplicasState::unindexed` lists the log.
+    pub(crate) indexed: Index,
+    pub(crate) is_unindexed: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -109,6 +112,8 @@ impl Group {
             lost: Doubt::default(),
             are_loss_flags_due: false,
             is_dirty: false,
+            indexed: Index(0),
+            is_unindexed: false,
         }
     }
 

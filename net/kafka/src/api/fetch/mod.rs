@@ -5,6 +5,7 @@ mod entry;
 pub(crate) mod session;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -292,14 +293,15 @@ impl Response<'_> {
             }
         }
         let (waiter, mut arrivals) = mpsc::unbounded_channel();
-        let mut pause = COLD_PAUSE_MIN;
+        let (mut pause, mut is_stalled) = (COLD_PAUSE_MIN, false);
+        let mut stalled = pin!(ringwood_net::memory::wanted_back());
         loop {
             self.read_all(&unread).await;
             self.describe_cold(&unread, deadline).await;
             let is_done = self.is_final
                 || self.size >= size_min
                 || Instant::now() >= deadline
-                || self.size > 0 && !self.budget.allows_waiting(self.memory);
+                || self.size > 0 && (is_stalled || !self.budget.allows_waiting(self.memory));
             if is_done || alarm.is_some_and(Alarm::has_rung) {
                 return !is_done;
             }
@@ -315,11 +317,16 @@ impl Response<'_> {
                 false => deadline.min(Instant::now() + pause),
             };
             pause = COLD_PAUSE_MAX.min(2 * pause);
+            let has_records = self.size > 0;
             let arrival = async {
                 tokio::select! {
                     biased;
                     arrival = arrivals.recv() => arrival,
                     Some(()) = OptionFuture::from(alarm.map(Alarm::wait)) => None,
+                    () = &mut stalled, if has_records => {
+                        is_stalled = true;
+                        None
+                    }
                 }
             };
             if unread.iter().all(|at| self.partitions[*at].is_cold)

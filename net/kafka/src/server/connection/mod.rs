@@ -477,8 +477,9 @@ impl Connection<'_> {
             drop(wait);
             count();
             charge.set(frame.memory_size() + frame.copied.capacity() - frame.copied.len());
-            let write = frame.write(&mut writer);
-            self.transfer(&owner, frame.len(), write).await?;
+            let size = frame.len();
+            let write = frame.write(&mut writer, ringwood_net::memory::wanted_back());
+            self.transfer(&owner, size, write).await?;
             if is_last {
                 return None;
             }

@@ -149,12 +149,14 @@ impl Scrape {
         ])?;
         out.counter("read_bytes", "Bytes returned to readers.", self.sum(|it| it.counters.read_bytes))?;
         out.counter("read_disk_bytes", "Bytes read from the disk for readers, including read-ahead.", self.sum(|it| it.counters.read_disk_bytes))?;
+        out.counter("read_disk_requests", "Requests to the disk for readers, including read-ahead.", self.sum(|it| it.counters.read_disk_requests))?;
         out.counter("read_copied_bytes", "Bytes that shards copied in memory for readers.", self.sum(|it| it.counters.read_copied_bytes))?;
         out.counter("read_cache_hit_bytes", "Bytes returned to readers that were in the read cache.", self.sum(|it| it.counters.read_hit_bytes))?;
-        out.counter("read_cache_miss_bytes", "Bytes returned to readers from the write cache, or after a wait for the disk.", self.sum(|it| it.counters.read_miss_bytes))?;
+        out.counter("read_cache_miss_bytes", "Bytes returned to readers after a wait for the disk.", self.sum(|it| it.counters.read_miss_bytes))?;
         out.counter("read_cache_evicted_bytes", "Memory that the read cache has freed to make room.", self.sum(|it| it.read_cache.evicted_bytes))?;
         out.gauge("read_cache_bytes", "Memory that the read cache uses.", self.sum(|it| it.read_cache.bytes))?;
-        out.gauge("read_cache_limit_bytes", "Memory that the read cache may use.", self.sum(|it| it.read_cache.limit_bytes))?;
+        out.gauge("read_cache_held_bytes", "Memory that the read cache has evicted, and that unsent replies still hold.", self.sum(|it| it.read_cache.held_bytes))?;
+        out.gauge("read_cache_limit_bytes", "Memory that the read cache may use now.", self.sum(|it| it.read_cache.limit_bytes))?;
         let total = self.histogram(|it| Some(&it.append_latency));
         out.histogram("append_duration_seconds", "Records as leader, from their submission in the client to the acknowledgement.", &total)?;
         out.counter("append_poll_seconds", "Time that the shards have polled for their own write or a majority's reply.", self.node.shards.iter().map(|it| seconds(it.poll_time)).sum::<f64>())?;
