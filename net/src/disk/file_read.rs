@@ -13,7 +13,7 @@ use ringwood_core::pack::Segment;
 use ringwood_core::shard::ReadBuffer;
 use ringwood_core::shared::Spans;
 
-use super::packs::InPacks;
+use super::overlay::packs::InPacks;
 use super::split_read::SplitRead;
 use super::{Directory, Packs};
 use crate::ring::{File, IoError};

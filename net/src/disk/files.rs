@@ -13,8 +13,8 @@ use ringwood_core::shared::{self, SharedFiles, TABLE_COUNT};
 use ringwood_core::topology::Topology;
 
 use crate::disk::linker::{Done, Linker};
-use crate::disk::packs::queue::PackQueue;
-use crate::disk::shared::workers::SharedWorkers;
+use crate::disk::overlay::packs::queue::PackQueue;
+use crate::disk::overlay::shared::workers::SharedWorkers;
 use crate::disk::sweep::Sweeper;
 use crate::disk::{self, Calibration, Directory, DiskError, Packs, SegmentWrite, StoredTogether};
 use crate::ring::{Family, File, IoError, Waker, WriteMode};

@@ -25,14 +25,12 @@ mod error;
 pub(super) mod file_read;
 mod file_system;
 pub(super) mod files;
-mod link;
 pub(super) mod linker;
 mod lock;
+pub(super) mod overlay;
 pub(crate) mod owner;
-pub(super) mod packs;
 pub(super) mod read_retry;
 mod segments;
-pub(super) mod shared;
 mod split_read;
 mod sweep;
 
@@ -59,12 +57,12 @@ pub(crate) use file_system::disk_space;
 #[doc(hidden)]
 pub use file_system::{StorageWarning, storage_warning};
 #[doc(hidden)]
-pub use link::{LINK_SUFFIX, spare_name};
+pub use overlay::link::{LINK_SUFFIX, spare_name};
 #[doc(hidden)]
-pub use packs::{PACKS_DIRECTORY, PackIndex, Packed, Packs};
+pub use overlay::packs::{PACKS_DIRECTORY, PackIndex, Packed, Packs};
+#[doc(hidden)]
+pub use overlay::shared::{SHARED_DIRECTORY, SharedReader, SharedWriter, shared_path};
 pub use segments::{log_name, segment_name};
-#[doc(hidden)]
-pub use shared::{SHARED_DIRECTORY, SharedReader, SharedWriter, shared_path};
 
 /// How files are opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -486,7 +484,7 @@ impl Directory {
 /// # Panics
 /// If `size` is 0, or the file is direct and `position` is not sector-aligned.
 pub fn read(file: &File, position: u64, size: usize) -> Result<Bytes, IoError> {
-    link::read_through_link(file, position, size)
+    overlay::link::read_through_link(file, position, size)
 }
 
 fn read_plain(file: &File, position: u64, size: usize) -> Result<Bytes, IoError> {

@@ -9,7 +9,7 @@ use ringwood_core::id::GroupId;
 use rustix::fs::{AtFlags, Dir, OFlags};
 use rustix::io::Errno;
 
-use super::link::LINK_SUFFIX;
+use super::overlay::link::LINK_SUFFIX;
 use super::{Directory, DiskError, PRIVATE, open_directory, sync_directory, write_all};
 use crate::ring::{File, IoError};
 

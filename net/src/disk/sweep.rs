@@ -14,7 +14,7 @@ use ringwood_core::shared::holes;
 use rustix::fs::{AtFlags, FallocateFlags, OFlags, Stat};
 use rustix::io::Errno;
 
-use super::link::LINK_SUFFIX;
+use super::overlay::link::LINK_SUFFIX;
 use super::segments::relative_path;
 use super::split_read::read_around_errors;
 use super::{Directory, DiskError, journal_name};

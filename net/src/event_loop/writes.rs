@@ -8,7 +8,7 @@ use ringwood_core::shard::{Event, Input, SegmentWriteId, Share, Shortage};
 
 use super::{EventLoop, Job, Write};
 use crate::disk::linker::Done;
-use crate::disk::packs::PackWrite;
+use crate::disk::overlay::packs::PackWrite;
 use crate::disk::{DiskError, SegmentStored, SegmentWrite, StoredTogether};
 use crate::failure::NodeFailure;
 use crate::ring::{IoError, WriteMode};

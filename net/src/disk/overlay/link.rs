@@ -11,9 +11,9 @@ use ringwood_core::shared::{Name, ReadDisk};
 use rustix::fs::{AtFlags, FallocateFlags, OFlags};
 use rustix::io::Errno;
 
-use super::segments::relative_path;
-use super::split_read::read_around_errors;
-use super::{
+use crate::disk::segments::relative_path;
+use crate::disk::split_read::read_around_errors;
+use crate::disk::{
     Directory, DiskError, journal_name, make_blocking, read_plain, shared_path, sync_directory,
     sync_file, write_all,
 };
@@ -31,7 +31,11 @@ pub fn spare_name(slot: u32) -> String {
 impl Directory {
     /// Attaches a segment's journal file, if it has one. That file is not locked: the journal may
     /// still hold its lock.
-    pub(super) fn attach_link(&self, name: &str, segment: File) -> Result<File, DiskError> {
+    pub(in crate::disk) fn attach_link(
+        &self,
+        name: &str,
+        segment: File,
+    ) -> Result<File, DiskError> {
         let name = format!("{name}{LINK_SUFFIX}");
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | self.access.flags();
         let opened = self.open_at(&name, flags).and_then(make_blocking);
@@ -44,14 +48,18 @@ impl Directory {
     }
 
     /// Deletes a segment that no checkpoint names, with its journal file.
-    pub(super) fn unlink_segment(&self, group: GroupId, number: u32) -> Result<(), DiskError> {
+    pub(in crate::disk) fn unlink_segment(
+        &self,
+        group: GroupId,
+        number: u32,
+    ) -> Result<(), DiskError> {
         self.unlink(&relative_path(group, number, LINK_SUFFIX))?;
         self.unlink(&relative_path(group, number, ""))
     }
 
     /// Returns whether a journal file must be replaced before its slot is reused. Allocates its
     /// replacement if so and if there is space, and otherwise deletes it.
-    pub(super) fn review_journal(&self, slot: u32) -> bool {
+    pub(in crate::disk) fn review_journal(&self, slot: u32) -> bool {
         let stat = rustix::fs::statat(&self.fd, journal_name(slot), AtFlags::empty());
         let is_linked = stat.map_or_else(|errno| errno != Errno::NOENT, |it| it.st_nlink > 1);
         let _ = match is_linked {
@@ -63,7 +71,7 @@ impl Directory {
 
     /// Restores the size of a journal file that was truncated under its other name. A file is shared only once it is
     /// complete, so recovery takes the zeros for damage, which peers repair.
-    pub(super) fn extend_if_shared(&self, name: &str, size: u64) -> Result<(), DiskError> {
+    pub(in crate::disk) fn extend_if_shared(&self, name: &str, size: u64) -> Result<(), DiskError> {
         let stat = rustix::fs::statat(&self.fd, name, AtFlags::empty());
         let Some(short) = stat.ok().filter(|it| (it.st_size as u64) < size) else {
             return Ok(());
@@ -81,7 +89,7 @@ impl Directory {
     }
 
     /// The file reads as zeros. It is not filled while files are linked: that would write every byte twice.
-    pub(super) fn allocate_spare(&self, slot: u32) -> Result<(), DiskError> {
+    pub(in crate::disk) fn allocate_spare(&self, slot: u32) -> Result<(), DiskError> {
         let name = spare_name(slot);
         let path = self.path.join(&name);
         let stat = rustix::fs::statat(&self.fd, &name, AtFlags::empty());
@@ -98,7 +106,12 @@ impl Directory {
 
     /// Writes zeros to a slot's replacement at `position`, and returns where to continue. A durable write
     /// to blocks that were only allocated must also commit the file's metadata.
-    pub(super) fn fill_spare(&self, slot: u32, position: u64, size: u64) -> Result<u64, DiskError> {
+    pub(in crate::disk) fn fill_spare(
+        &self,
+        slot: u32,
+        position: u64,
+        size: u64,
+    ) -> Result<u64, DiskError> {
         let name = spare_name(slot);
         let path = self.path.join(&name);
         let file = self.open_file(&name, OFlags::RDWR)?;
@@ -110,7 +123,7 @@ impl Directory {
     }
 
     /// Durably puts a new file in a slot whose contents the journal no longer needs.
-    pub(super) fn replace_journal(&self, slot: u32) -> Result<File, DiskError> {
+    pub(in crate::disk) fn replace_journal(&self, slot: u32) -> Result<File, DiskError> {
         self.allocate_spare(slot)?;
         let (spare, name) = (spare_name(slot), journal_name(slot));
         let path = self.path.join(&name);
@@ -125,7 +138,11 @@ impl Directory {
 }
 
 /// A blocking read. If the file is a linked segment, its blocks come from its journal file.
-pub(super) fn read_through_link(file: &File, position: u64, size: usize) -> Result<Bytes, IoError> {
+pub(in crate::disk) fn read_through_link(
+    file: &File,
+    position: u64,
+    size: usize,
+) -> Result<Bytes, IoError> {
     // Startup reads the header of every segment, and needs no map for that.
     let is_header = position + size as u64 <= SECTOR_SIZE as u64;
     let Some(link) = file.link().filter(|_| !is_header) else {

@@ -19,8 +19,10 @@ use ringwood_core::shard::SegmentWriteId;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 
-use super::segments::relative_path;
-use super::{Directory, DiskError, SegmentWrite, log_name, sync_directory, sync_file, write_all};
+use crate::disk::segments::relative_path;
+use crate::disk::{
+    Directory, DiskError, SegmentWrite, log_name, sync_directory, sync_file, write_all,
+};
 use crate::ring::{AlignedBuffer, File, IoError};
 pub use index::{PackIndex, Packed};
 pub(super) use index::{ignore_loss, io_error};
@@ -40,7 +42,7 @@ fn pack_name(number: u64) -> String {
 
 /// Whether the bytes at a position of a segment are in a pack.
 #[derive(Debug)]
-pub(super) enum InPacks {
+pub(in crate::disk) enum InPacks {
     /// The next `size` bytes are, followed by zeros if fewer are stored. `file` is `None` if it is lost.
     Here {
         file: Option<File>,
@@ -94,7 +96,11 @@ impl Packs {
 
     /// Opens the pack that holds a position of a segment. A pack is deleted only after it has left the index,
     /// so one that is opened under the lock can be read whatever happens later.
-    pub(super) fn open_at(&self, segment: Segment, position: u64) -> Result<InPacks, IoError> {
+    pub(in crate::disk) fn open_at(
+        &self,
+        segment: Segment,
+        position: u64,
+    ) -> Result<InPacks, IoError> {
         let index = lock(&self.index);
         Ok(match index.pieces.locate(segment, position) {
             None => InPacks::Nowhere,
@@ -111,13 +117,13 @@ impl Packs {
     }
 
     /// Forgets a group's segments below a number. Returns whether that may free a pack.
-    pub(super) fn forget(&self, group: GroupId, below: u32) -> bool {
+    pub(in crate::disk) fn forget(&self, group: GroupId, below: u32) -> bool {
         lock(&self.index).pieces.forget(group, below)
     }
 
     /// Reads a segment's file with `read`, and lays its packed writes over the result. It is for recovery,
     /// and must not run during a batch.
-    pub(super) fn read(
+    pub(in crate::disk) fn read(
         &self,
         segment: Segment,
         (position, size): (u64, usize),

@@ -14,8 +14,8 @@ use ringwood_core::shared::{Found, Name, ReadDisk, SharedFiles, TABLE_COUNT, Wri
 use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags};
 
 use super::packs::{ignore_loss, io_error};
-use super::segments::{LOST, MAP_SUFFIX, numbers, relative_path};
-use super::{
+use crate::disk::segments::{LOST, MAP_SUFFIX, numbers, relative_path};
+use crate::disk::{
     Directory, DiskError, journal_name, log_name, make_blocking, open_directory, spare_name,
     sync_directory, sync_file, write_all,
 };
