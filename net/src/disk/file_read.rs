@@ -1,21 +1,15 @@
 //! Turns a shard's read into reads of files, and their results into slices. It performs none of them.
-//!
-//! A segment's bytes are in a pack, else in a shared file, else in its linked journal file, else in its own
-//! file. Bytes that any but the last has lost read as zeros.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::segment::link::LinkMap;
-use ringwood_core::pack::Segment;
 use ringwood_core::shard::ReadBuffer;
-use ringwood_core::shared::Spans;
 
-use super::overlay::packs::InPacks;
+use super::Packs;
+use super::overlay::{Location, Overlay};
 use super::split_read::SplitRead;
-use super::{Directory, Packs};
 use crate::ring::{File, IoError};
 
 /// The most file reads that one read has in flight: enough for a reader's 512 KiB in blocks of 8 KiB.
@@ -40,34 +34,31 @@ struct Part {
 }
 
 impl Part {
-    /// Reads a range, from the start of its first sector so that a bad sector affects no other.
-    fn new(file: Option<&File>, range: Range<u64>, is_padded: bool) -> Self {
-        let skip = (range.start % SECTOR) as usize;
-        let size = skip + (range.end - range.start) as usize;
-        Self {
-            file: file.filter(|_| !range.is_empty()).cloned(),
-            position: range.start - skip as u64,
-            progress: SplitRead::new(size),
-            bytes: Bytes::new(),
-            wanted: Vec::from_iter(Some(skip..size)),
-            is_padded,
-        }
-    }
-
-    /// The read of a journal file that supplies the start of a range, if the map has that.
-    fn mapped(file: &File, map: &LinkMap, range: Range<u64>) -> Option<Self> {
-        let sources = map.adjacent_sources(range);
-        let mut part = Self::new(
-            Some(file),
-            sources.first()?.start..sources.last()?.end,
-            true,
+    /// Reads from the start of the first sector, so that a bad sector affects no other.
+    fn new(
+        Location {
+            file,
+            extents,
+            zeros_from,
+        }: Location,
+    ) -> Self {
+        let (start, end) = (
+            extents[0].start,
+            zeros_from.unwrap_or(extents[extents.len() - 1].end),
         );
-        let relative = |position: u64| (position - part.position) as usize;
-        let wanted = sources
-            .iter()
-            .map(|it| relative(it.start)..relative(it.end));
-        part.wanted = wanted.collect();
-        Some(part)
+        let position = start - start % SECTOR;
+        let relative = |at: u64| (at - position) as usize;
+        Self {
+            file: file.filter(|_| start < end),
+            position,
+            progress: SplitRead::new(relative(end)),
+            bytes: Bytes::new(),
+            wanted: extents
+                .iter()
+                .map(|it| relative(it.start)..relative(it.end))
+                .collect(),
+            is_padded: zeros_from.is_some(),
+        }
     }
 
     fn wanted_size(&self) -> u64 {
@@ -78,19 +69,11 @@ impl Part {
 /// The progress of one read.
 #[derive(Debug)]
 pub(crate) struct FileRead {
-    file: File,
-    /// `None` for a file that is not a segment.
-    segment: Option<Segment>,
-    /// The segment's spans, if it has any, and the directory of their files.
-    spans: Option<(Spans, Arc<Directory>)>,
-    /// The shared file that was opened last; `None` in it if that file does not exist.
-    shared: Option<(u64, Option<File>)>,
+    overlay: Overlay,
     /// The positions that `result` still lacks.
     rest: Range<u64>,
     /// The current round of file reads, in the order of their bytes.
     parts: Vec<Part>,
-    /// The files that this round has opened.
-    opened_count: usize,
     /// The results of the reads that the search for the link's map has asked for.
     map_reads: Vec<Bytes>,
     shortage: Option<IoError>,
@@ -100,24 +83,16 @@ pub(crate) struct FileRead {
 }
 
 impl FileRead {
-    pub(crate) fn new(file: File, segment: Option<Segment>, position: u64, size: usize) -> Self {
+    pub(crate) fn new(overlay: Overlay, position: u64, size: usize) -> Self {
         Self {
-            file,
-            segment,
-            spans: None,
-            shared: None,
+            overlay,
             rest: position..position + size as u64,
             parts: Vec::new(),
-            opened_count: 0,
             map_reads: Vec::new(),
             shortage: None,
             result: ReadBuffer::default(),
             is_cached: false,
         }
-    }
-
-    pub(crate) fn set_spans(&mut self, spans: Spans, directory: &Arc<Directory>) {
-        self.spans = (!spans.is_empty()).then(|| (spans, Arc::clone(directory)));
     }
 
     /// The file, position and size that a part must read next; `None` if it needs no read.
@@ -182,7 +157,6 @@ impl FileRead {
             return;
         }
         if part.is_padded && bytes.len() < end {
-            // A pack omits a write's trailing zeros, and bytes that any overlay has lost read as zeros.
             let mut padded = Vec::from(bytes);
             padded.resize(end, 0);
             bytes = padded.into();
@@ -202,7 +176,11 @@ impl FileRead {
     /// Repeats the search for the link's map with the reads so far. Returns the next read that it needs.
     fn find_map(&self) -> Option<Part> {
         // A segment's header is always in its own file.
-        let link = self.file.link().filter(|_| self.rest.end > SECTOR)?;
+        let link = self
+            .overlay
+            .file
+            .link()
+            .filter(|_| self.rest.end > SECTOR)?;
         if link.map.get().is_some() {
             return None;
         }
@@ -217,20 +195,20 @@ impl FileRead {
             link.map.get_or_init(|| map);
             return None;
         };
-        let mut part = Part::new(Some(&self.file), range, false);
+        let mut part = Part::new(Location::new(Some(&self.overlay.file), range, false));
         part.wanted.clear();
         Some(part)
     }
 
     fn plan_round(&mut self, packs: &Packs) -> Result<(), IoError> {
         let mut rest = self.rest.clone();
-        self.opened_count = 0;
+        self.overlay.opened_count = 0;
         while !rest.is_empty()
             && self.parts.len() < PART_COUNT_MAX
-            && self.opened_count < OPENED_COUNT_MAX
+            && self.overlay.opened_count < OPENED_COUNT_MAX
         {
-            let part = match self.part_at(packs, rest.clone()) {
-                Ok(part) => part,
+            let part = match self.overlay.locate(packs, rest.clone()) {
+                Ok(location) => Part::new(location),
                 Err(error) if self.parts.is_empty() => return Err(error),
                 // The next round has the descriptors that this one frees.
                 Err(_) => break,
@@ -239,56 +217,6 @@ impl FileRead {
             self.parts.push(part);
         }
         Ok(())
-    }
-
-    /// The read that supplies the start of a range.
-    fn part_at(&mut self, packs: &Packs, range: Range<u64>) -> Result<Part, IoError> {
-        let Range { start, mut end } = range;
-        let place = self.segment.map(|segment| packs.open_at(segment, start));
-        let mut is_padded = false;
-        match place.transpose()? {
-            Some(InPacks::Here { file, stored, size }) => {
-                self.opened_count += 1;
-                let size = size.min(end - start);
-                let stored = stored.start..stored.end.min(stored.start + size);
-                let mut part = Part::new(file.as_ref(), stored, true);
-                part.wanted[0].end = part.wanted[0].start + size as usize;
-                return Ok(part);
-            }
-            Some(InPacks::From(next)) => (end, is_padded) = (end.min(next), true),
-            Some(InPacks::Nowhere) | None => {}
-        }
-        if let Some((spans, directory)) = &self.spans
-            && let Some(span) = spans.get(spans.partition_point(|it| it.range().end <= start))
-        {
-            is_padded = true;
-            if start < span.range().start {
-                end = end.min(span.range().start);
-            } else {
-                end = end.min(span.range().end);
-                if self.shared.as_ref().is_none_or(|it| it.0 != span.file) {
-                    self.opened_count += 1;
-                    let file = directory.open_shared(span.file)?;
-                    self.shared = Some((span.file, file));
-                }
-                // Without the shared file, the span has been copied into the segment's own file.
-                if let Some((_, Some(file))) = &self.shared {
-                    let padding = || Part::new(None, start..end, true);
-                    return Ok(Part::mapped(file, &span.map, start..end).unwrap_or_else(padding));
-                }
-            }
-        }
-        if let Some(link) = self.file.link()
-            && let Some(Some(map)) = link.map.get()
-        {
-            if let Some(part) = Part::mapped(&link.file, map, start..end) {
-                return Ok(part);
-            }
-            if start < map.position() {
-                end = end.min(map.position());
-            }
-        }
-        Ok(Part::new(Some(&self.file), start..end, is_padded))
     }
 }
 

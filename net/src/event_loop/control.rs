@@ -14,7 +14,7 @@ use ringwood_core::frame::v2::Call;
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId, Term};
 use ringwood_core::placement::Placement;
 use ringwood_core::shard::observe::{Election, Observation, Timings};
-use ringwood_core::shard::{ColdRead, ColdResult, Event, Request, Shape};
+use ringwood_core::shard::{ColdRead, ColdResult, Event, Request};
 use ringwood_core::topology::{ReplicaSummary, Report, Topology};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;

@@ -6,12 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::sync::Arc;
 
 use ringwood_core::id::Nanos;
 use ringwood_core::shard::{Event, LoadId, ReadBuffer, Source};
 
 use super::{EventLoop, Job};
 use crate::disk::file_read::{FileRead, PART_COUNT_MAX};
+use crate::disk::overlay::Overlay;
 use crate::ring::{IoError, Outcome};
 
 /// Delay before a deferred read is retried. The shard bounds the number of reads.
@@ -70,15 +72,16 @@ impl EventLoop {
         match self.files.source(read.source) {
             Ok(_) if matches!(spans, Some(None)) => self.reads.defer(now, read),
             Ok(file) => {
-                let mut progress = FileRead::new(file, segment, read.position, read.size);
+                let mut overlay = Overlay::new(file, segment);
                 let capacity = self.shard.query().read_capacity(read.load);
-                progress.is_cached = capacity.is_some();
                 if let Some(spans) = spans.flatten() {
                     if capacity.is_some_and(|it| self.read_jointly(now, read, &spans, it)) {
                         return;
                     }
-                    progress.set_spans(spans, &self.files.directory);
+                    overlay.spans = Some((spans, Arc::clone(&self.files.directory)));
                 }
+                let mut progress = FileRead::new(overlay, read.position, read.size);
+                progress.is_cached = capacity.is_some();
                 self.advance_read(now, read, progress);
             }
             Err(error) if error.shortage().is_some() => self.reads.defer(now, read),

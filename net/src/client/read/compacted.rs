@@ -22,6 +22,8 @@ pub(crate) struct Compacted {
     kept_name: String,
     /// The kept log's end, according to the last read of it.
     kept_end: Mutex<Option<u64>>,
+    /// See [`ReadRequest::borrows`]. It applies to the kept log, so no manifest may be loaded with it.
+    pub(super) borrows: bool,
 }
 
 /// Why a request to either log failed.
@@ -45,6 +47,7 @@ impl Client {
             client: self.clone(),
             kept_name,
             kept_end: Mutex::default(),
+            borrows: false,
         })
     }
 }
@@ -166,8 +169,15 @@ impl Logs for Compacted {
     }
 
     async fn read_kept(&self, from: u64, size: u32) -> Outcome<Vec<Append>> {
-        let read = (self.client).read_stored(self.kept, ReadRequest::new(from, size));
-        let page = read.await.map_err(failed)?;
+        let request = ReadRequest {
+            borrows: self.borrows,
+            ..ReadRequest::new(from, size)
+        };
+        let page = self
+            .client
+            .read_stored(self.kept, request)
+            .await
+            .map_err(failed)?;
         let page = self.client.complete(page).await.map_err(failed)?;
         *lock(&self.kept_end) = Some(page.bounds.end);
         Append::of_parts(page.parts().map_err(failed)?.to_vec()).ok_or(Error::Malformed)

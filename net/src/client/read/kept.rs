@@ -96,7 +96,8 @@ impl Client {
             match first {
                 Either::Right(read) => main = Some(read),
                 Either::Left((bounds, cached)) => {
-                    if let Some(logs) = client.compacted(&log, id) {
+                    if let Some(mut logs) = client.compacted(&log, id) {
+                        logs.borrows = request.borrows;
                         kept = Box::pin(logs.read_cached(cached, bounds, request)).await?;
                     }
                 }

@@ -1,6 +1,7 @@
 use std::path::Path;
 
 use ringwood_core::id::GroupId;
+use ringwood_core::pack::Segment;
 
 use super::*;
 use crate::disk::{Access, Directory, LINK_SUFFIX};
@@ -79,7 +80,7 @@ impl Linked {
 
     fn read(&self, position: usize, size: usize) -> FileRead {
         let file = self.directory.open_segment(SEGMENT.0, SEGMENT.1).unwrap();
-        FileRead::new(file, Some(SEGMENT), position as u64, size)
+        FileRead::new(Overlay::new(file, Some(SEGMENT)), position as u64, size)
     }
 
     fn whole(&self) -> FileRead {

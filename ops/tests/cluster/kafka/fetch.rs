@@ -7,7 +7,7 @@ use ringwood_testing::unused_address;
 use super::Brokers;
 
 #[test]
-fn large_stored_batches_are_not_copied() {
+fn stored_batches_are_not_copied() {
     let http = unused_address();
     let brokers = Brokers::start(1, &format!("--http {http}"));
     let mut raw = brokers.connect("n1");
@@ -27,8 +27,7 @@ fn large_stored_batches_are_not_copied() {
     let metrics = scrape(&http);
     let [copied, shared] = ["copied", "shared"]
         .map(|path| metrics[&format!("kafka_fetched_bytes_total{{path=\"{path}\"}}")] as usize);
-    // The small batch, and the first 16 bytes of the others.
-    assert!(copied < 200, "{copied} bytes were copied");
+    assert_eq!(copied, 16 * values.len());
     assert_eq!(copied + shared, size);
     assert!(metrics["local_client_connections"] > 0.0);
 }

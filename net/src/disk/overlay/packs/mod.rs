@@ -42,7 +42,7 @@ fn pack_name(number: u64) -> String {
 
 /// Whether the bytes at a position of a segment are in a pack.
 #[derive(Debug)]
-pub(in crate::disk) enum InPacks {
+pub(super) enum InPacks {
     /// The next `size` bytes are, followed by zeros if fewer are stored. `file` is `None` if it is lost.
     Here {
         file: Option<File>,
@@ -96,11 +96,7 @@ impl Packs {
 
     /// Opens the pack that holds a position of a segment. A pack is deleted only after it has left the index,
     /// so one that is opened under the lock can be read whatever happens later.
-    pub(in crate::disk) fn open_at(
-        &self,
-        segment: Segment,
-        position: u64,
-    ) -> Result<InPacks, IoError> {
+    pub(super) fn open_at(&self, segment: Segment, position: u64) -> Result<InPacks, IoError> {
         let index = lock(&self.index);
         Ok(match index.pieces.locate(segment, position) {
             None => InPacks::Nowhere,

@@ -12,6 +12,7 @@ use super::*;
 use crate::disk::Access;
 use crate::disk::file_read::FileRead;
 use crate::disk::file_read::tests::finish;
+use crate::disk::overlay::Overlay;
 
 const SECTOR: usize = 4096;
 
@@ -73,7 +74,7 @@ impl Model {
         let file = self.directory.open_segment(segment.0, segment.1).unwrap();
         let own = || crate::disk::read(&file, at as u64, size);
         let bytes = self.packs.read(segment, (at as u64, size), own).unwrap();
-        let read = FileRead::new(file.clone(), Some(segment), at as u64, size);
+        let read = FileRead::new(Overlay::new(file.clone(), Some(segment)), at as u64, size);
         assert!(finish(read, &self.packs).slices.concat() == bytes);
         bytes
     }
@@ -180,7 +181,7 @@ fn a_read_survives_the_merge_and_deletion_of_its_packs() {
     (2..8).for_each(|round| model.append(0..1, round));
     let segment = (log(0), 0);
     let file = model.directory.open_segment(log(0), 0).unwrap();
-    let mut read = FileRead::new(file, Some(segment), 0, model.end(0));
+    let mut read = FileRead::new(Overlay::new(file, Some(segment)), 0, model.end(0));
     assert!(read.advance(&model.packs).unwrap().is_none());
     let packs = model.pack_paths();
     model.packs.unpack(&model.directory, segment).unwrap();
@@ -201,7 +202,7 @@ fn a_new_pack_overwrites_a_deleted_one_unless_that_is_being_read() {
         // It keeps the inode's number from being used again.
         let old = std::fs::File::open(first).unwrap();
         let file = model.directory.open_segment(log(0), 0).unwrap();
-        let mut read = FileRead::new(file, Some(segment), 0, model.end(0));
+        let mut read = FileRead::new(Overlay::new(file, Some(segment)), 0, model.end(0));
         assert!(!is_reading || read.advance(&model.packs).unwrap().is_none());
         model.packs.unpack(&model.directory, segment).unwrap();
         (7..9).for_each(|round| model.append(1..2, round));
