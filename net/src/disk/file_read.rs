@@ -69,7 +69,7 @@ impl Part {
 /// The progress of one read.
 #[derive(Debug)]
 pub(crate) struct FileRead {
-    overlay: Overlay,
+    pub(crate) overlay: Overlay,
     /// The positions that `result` still lacks.
     rest: Range<u64>,
     /// The current round of file reads, in the order of their bytes.
@@ -78,8 +78,6 @@ pub(crate) struct FileRead {
     map_reads: Vec<Bytes>,
     shortage: Option<IoError>,
     result: ReadBuffer,
-    /// It is for a fetch, and so reads into the cache.
-    pub(crate) is_cached: bool,
 }
 
 impl FileRead {
@@ -91,7 +89,6 @@ impl FileRead {
             map_reads: Vec::new(),
             shortage: None,
             result: ReadBuffer::default(),
-            is_cached: false,
         }
     }
 

@@ -55,8 +55,7 @@ impl EventLoop {
     fn submit_part(&mut self, load: LoadId, progress: &FileRead, part: usize) {
         if let Some((file, position, size)) = progress.request(part) {
             let id = LoadId(load.0 * PART_COUNT_MAX as u64 + part as u64);
-            let memory = progress
-                .is_cached
+            let memory = (progress.overlay.is_for_fetch)
                 .then(|| self.shard.read_memory(size))
                 .flatten();
             (self.ring).read_into(Job::Load(id).token(), file, (position, size), memory);
@@ -80,8 +79,8 @@ impl EventLoop {
                     }
                     overlay.spans = Some((spans, Arc::clone(&self.files.directory)));
                 }
-                let mut progress = FileRead::new(overlay, read.position, read.size);
-                progress.is_cached = capacity.is_some();
+                overlay.is_for_fetch = capacity.is_some();
+                let progress = FileRead::new(overlay, read.position, read.size);
                 self.advance_read(now, read, progress);
             }
             Err(error) if error.shortage().is_some() => self.reads.defer(now, read),

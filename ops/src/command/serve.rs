@@ -136,7 +136,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     client_memory: Option<u64>,
 
-    /// Memory for recently read records, taken only when used; each shard gets at least 16MiB [default: a share of --memory]
+    /// Memory for recently written and read records, taken only when used; each shard gets at least 16MiB [default: a share of --memory]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     read_cache: Option<u64>,
 

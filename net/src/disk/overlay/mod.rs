@@ -17,6 +17,7 @@ use std::sync::Arc;
 use ringwood_core::log::segment::link::LinkMap;
 use ringwood_core::pack::Segment;
 use ringwood_core::shared::Spans;
+use rustix::fs::OFlags;
 
 use super::Directory;
 use crate::ring::{File, IoError};
@@ -59,6 +60,8 @@ pub(crate) struct Overlay {
     /// The shared file that was opened last; `None` in it if that file does not exist.
     shared: Option<(u64, Option<File>)>,
     pub(super) opened_count: usize,
+    /// The read is for a fetch, and so goes into the cache. Any other must see the disk.
+    pub(crate) is_for_fetch: bool,
 }
 
 impl Overlay {
@@ -69,6 +72,7 @@ impl Overlay {
             spans: None,
             shared: None,
             opened_count: 0,
+            is_for_fetch: false,
         }
     }
 
@@ -81,6 +85,12 @@ impl Overlay {
         {
             Some(InPacks::Here { file, stored, size }) => {
                 self.opened_count += 1;
+                // Packs are written through the page cache.
+                let is_direct = self.file.is_direct() && !self.is_for_fetch;
+                let file = file.map(|fd| {
+                    let _ = is_direct.then(|| rustix::fs::fcntl_setfl(&fd, OFlags::DIRECT));
+                    File::from(fd)
+                });
                 let range = stored.start..stored.start + size.min(end - start);
                 // A pack omits a write's trailing zeros.
                 let zeros_from = Some(stored.end.min(range.end));

@@ -45,7 +45,7 @@ fn pack_name(number: u64) -> String {
 pub(super) enum InPacks {
     /// The next `size` bytes are, followed by zeros if fewer are stored. `file` is `None` if it is lost.
     Here {
-        file: Option<File>,
+        file: Option<OwnedFd>,
         stored: Range<u64>,
         size: u64,
     },
@@ -104,7 +104,7 @@ impl Packs {
             Some(found) => {
                 let file = open_pack(&index.path, found.pack).map_err(|error| io_error(&error))?;
                 InPacks::Here {
-                    file: file.map(|file| OwnedFd::from(file).into()),
+                    file: file.map(OwnedFd::from),
                     stored: found.stored,
                     size: found.range.end - position,
                 }

@@ -192,6 +192,26 @@ fn a_read_survives_the_merge_and_deletion_of_its_packs() {
 }
 
 #[test]
+fn only_a_fetch_reads_a_pack_through_the_page_cache() {
+    let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+    let mut model = Model::new(dir.path(), 1);
+    model.append(0..1, 2);
+    drop(model.directory);
+    let directory = Directory::open(dir.path(), Access::Direct).unwrap();
+    for is_for_fetch in [false, true] {
+        let mut overlay = Overlay::new(
+            directory.open_segment(log(0), 0).unwrap(),
+            Some((log(0), 0)),
+        );
+        overlay.is_for_fetch = is_for_fetch;
+        let mut read = FileRead::new(overlay, SECTOR as u64, SECTOR);
+        assert!(read.advance(&model.packs).unwrap().is_none());
+        assert_eq!(read.request(0).unwrap().0.is_direct(), !is_for_fetch);
+        assert!(finish(read, &model.packs).slices.concat() == [2; SECTOR]);
+    }
+}
+
+#[test]
 fn a_new_pack_overwrites_a_deleted_one_unless_that_is_being_read() {
     for is_reading in [false, true] {
         let dir = tempfile::tempdir().unwrap();
