@@ -15,6 +15,7 @@ const LARGE: usize = 64 << 20;
 fn readers_share_reads_that_end_at_index_entries_and_copy_nothing() {
     let shape = Shape {
         segment_read_size: Shape::STANDARD.segment_read_size,
+        arena_size: 2 << 20,
         ..SHAPE
     };
     let mut bench = Bench::with_logs(2, shape);
@@ -57,7 +58,7 @@ fn written_blocks_are_served_without_a_disk_read_or_a_copy() {
         (it.read_disk_bytes, it.read_copied_bytes, it.read_miss_bytes),
         (0, 0, 0)
     );
-    assert!(it.read_hit_bytes > 8 << 20);
+    assert!(it.read_hit_bytes > count * RECORD_SIZE as u64);
 }
 
 #[test]
