@@ -115,6 +115,10 @@ impl Shard {
             self.cx.requests.pop_front()
         } else if std::mem::take(&mut self.peers.has_clock_news) {
             Some(Request::Clocks(Box::new(self.cx.clocks.clone())))
+        } else if self.reader.is_cache_due
+            && let Some(request) = self.reader().cache_request()
+        {
+            Some(request)
         } else if self.replicas.leadership.is_empty() {
             None
         } else {

@@ -143,8 +143,12 @@ impl Slabs {
 
     /// The slabs beyond the window that may be kept or free.
     fn count_max(&self) -> usize {
-        let taken = self.index_size / self.size + self.held.len().saturating_sub(HELD_COUNT_MAX);
-        (self.limit.unwrap_or(0) / self.size).saturating_sub(taken)
+        let count = self.limit.unwrap_or(0) / self.size;
+        // However large the index is, reading ahead needs two slabs.
+        let count = count
+            .saturating_sub(self.index_size / self.size)
+            .max(count.min(2));
+        count.saturating_sub(self.held.len().saturating_sub(HELD_COUNT_MAX))
     }
 
     /// A full cache evicts up to two slabs early, which leaves time to replace one that is held.

@@ -52,6 +52,8 @@ pub(super) struct ReaderState {
     in_flight: BTreeMap<LoadId, (Slot, Pending)>,
     fills: Fills,
     ahead: ReadAhead,
+    /// The cache may have to grow or shrink.
+    pub(super) is_cache_due: bool,
     pub(super) read_back: read_back::ReadBack,
     events: VecDeque<(Slot, ReadEvent)>,
 }
@@ -112,12 +114,16 @@ impl Reader<'_> {
     pub(super) fn end_turn(&mut self) {
         self.index_committed();
         self.advance_read_ahead();
-        while let Some(size) = self.replicas.journal.cache.order_slab() {
-            self.cx.ask(Request::AllocateSlab(size));
-        }
-        while let Some(slab) = self.replicas.journal.cache.take_surplus() {
-            self.cx.ask(Request::FreeSlab(slab));
-        }
+        self.reader.is_cache_due = true;
+    }
+
+    /// It is made only when the host takes it, because a released host takes none.
+    pub(super) fn cache_request(&mut self) -> Option<Request> {
+        let cache = &mut self.replicas.journal.cache;
+        let order = cache.order_slab().map(Request::AllocateSlab);
+        let request = order.or_else(|| cache.take_surplus().map(Request::FreeSlab));
+        self.reader.is_cache_due = request.is_some();
+        request
     }
 
     /// Drops all of a log's blocks from the cache.
