@@ -494,12 +494,13 @@ fn poll<T>(reply: &mut Reply<T>) -> Option<Result<T, Code>> {
     }
 }
 
-/// `KAFKA_GROUP_SEEDS` sets the number of runs.
+/// `KAFKA_GROUP_SEEDS` sets the number of runs, and `RINGWOOD_SEED` the first seed.
 #[test]
 fn no_partition_has_two_readers_under_faults() {
     let count = std::env::var("KAFKA_GROUP_SEEDS").map_or(40, |it| it.parse().unwrap());
+    let first: u64 = std::env::var("RINGWOOD_SEED").map_or(0, |it| it.parse().unwrap());
     let mut migrations = [0, 0];
-    for seed in 0..count {
+    for seed in first..first + count {
         println!("seed {seed}");
         let (mut rng, counts) = (Rng::with_seed(seed), [5, 2, 0]);
         let mut world = World {
