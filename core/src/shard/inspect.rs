@@ -10,7 +10,7 @@ impl Shard {
     /// Moves the result of a fetch's read to where a node would have read it.
     #[doc(hidden)]
     pub fn place_read(&mut self, load: super::LoadId, bytes: bytes::Bytes) -> bytes::Bytes {
-        let is_wanted = self.reader.is_fill(load) && !bytes.is_empty();
+        let is_wanted = self.reader.is_cached(load, &self.replicas) && !bytes.is_empty();
         let Some(mut memory) = is_wanted.then(|| self.read_memory(bytes.len())).flatten() else {
             return bytes;
         };

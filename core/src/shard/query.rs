@@ -38,8 +38,8 @@ impl<'a> Query<'a> {
 
     /// If a read is for a fetch, and so belongs in the cache: the cache's room for such reads.
     pub fn read_capacity(self, load: LoadId) -> Option<usize> {
-        let is_fill = self.0.reader.is_fill(load);
-        is_fill.then(|| self.0.replicas.journal.cache.read_capacity())
+        let is_cached = self.0.reader.is_cached(load, &self.0.replicas);
+        is_cached.then(|| self.0.replicas.journal.cache.read_capacity())
     }
 
     /// The number of logs on this shard; 0 while the cluster still writes the formats of 0.1.0.

@@ -11,7 +11,8 @@ use crate::log::block::BlockHeader;
 use crate::log::cache::Bounds;
 use crate::log::segment::span::Segment;
 use crate::shard::common::Slot;
-use crate::shard::replicas::Point;
+use crate::shard::replicas::{Group, Point};
+use crate::topology::CATALOG;
 
 /// Consecutive blocks that a [joint read](crate::shared::JointRead) has verified.
 #[derive(Debug)]
@@ -21,6 +22,11 @@ pub struct SpanPart {
     pub(crate) last: BlockHeader,
     /// If they end their span: the position after it.
     pub(crate) span_end: Option<u64>,
+}
+
+/// A node reads the catalog's stored blocks once, at its start. They would only keep a slab in use.
+pub(super) fn keeps_reads(group: &Group) -> bool {
+    group.id() != CATALOG
 }
 
 impl Reader<'_> {
@@ -79,6 +85,7 @@ impl Reader<'_> {
         );
         let (log, bounds) = (group.id(), Bounds::of(blocks));
         if bounds.end > group.trims().start()
+            && keeps_reads(group)
             && !cache.insert(log, bounds, blocks.clone(), is_unread)
             && let Some(mut copy) = cache.read_memory(blocks.len())
         {

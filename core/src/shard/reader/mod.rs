@@ -71,8 +71,10 @@ impl ReaderState {
         !self.in_flight.is_empty()
     }
 
-    pub(super) fn is_fill(&self, load: LoadId) -> bool {
-        matches!(self.in_flight.get(&load), Some((_, Pending::Fill(..))))
+    /// Whether a read belongs in the cache.
+    pub(super) fn is_cached(&self, load: LoadId, replicas: &ReplicasState) -> bool {
+        let pending = self.in_flight.get(&load);
+        matches!(pending, Some((slot, Pending::Fill(..))) if indexing::keeps_reads(&replicas.groups[*slot]))
     }
 
     pub(super) fn is_reading_group(&self, slot: Slot) -> bool {
