@@ -20,7 +20,7 @@ from statistics import geometric_mean
 from typing import Any
 
 import report
-from clusters import Cluster, Failure, Tools, start_kafka, start_ringwood
+from clusters import Cluster, Failure, Tools, run_alone, start_kafka, start_ringwood
 from loads import CLIENTS, KILLING, LOADS, Sample
 from runner import Runner
 
@@ -146,8 +146,7 @@ def compare(args: argparse.Namespace, stack: ExitStack) -> None:
 
 def main() -> None:
     args = parse()
-    if "NODES_LOCK_HELD" not in os.environ:
-        os.execv(ROOT / ".ci/alone", ["alone", sys.executable, *sys.orig_argv[1:]])
+    run_alone()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         with ExitStack() as stack:

@@ -13,7 +13,7 @@ from pathlib import Path
 from statistics import median
 
 from capacity import show
-from clusters import Cluster, Failure, addresses, run, start_ringwood
+from clusters import Cluster, Failure, addresses, run, run_alone, start_ringwood
 
 BACKENDS = {"io_uring": "--io-backend=io_uring", "epoll": "--io-backend=epoll", "polled": "--poll"}
 LOADS = {"one in flight": "--concurrency 1", "200 producers": "--concurrency 200 --producers 200"}
@@ -62,6 +62,7 @@ def main() -> None:
     parser.add_argument("--dir", default="/dev/shm", help="for temporary data")
     parser.add_argument("--port", default=19400, type=int, help="the first of 6 ports")
     args = parser.parse_args()
+    run_alone()
     runs: dict[str, list[dict[str, dict[str, float]]]] = {it: [] for it in args.backends}
     for number in range(args.rounds):
         for backend in args.backends[:: -1 if number % 2 else 1]:

@@ -22,6 +22,7 @@ from clusters import (
     cpu_seconds,
     device_bytes_written,
     run,
+    run_alone,
     start_ringwood,
 )
 
@@ -132,6 +133,7 @@ def main() -> None:
     parser.add_argument("--dir", default="/var/tmp", help="for temporary data, on the disk to measure")
     parser.add_argument("--port", default=19400, type=int, help="the first of 6 ports")
     args = parser.parse_args()
+    run_alone()
     for load in args.loads:
         runs: dict[str, list[dict[str, float]]] = {it: [] for it in args.ringwood}
         for number in range(args.rounds):

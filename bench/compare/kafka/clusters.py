@@ -3,6 +3,7 @@
 import os
 import socket
 import subprocess
+import sys
 import time
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
@@ -33,6 +34,12 @@ def run(command: list[str]) -> str:
     if done.returncode != 0:
         raise Failure(f"{' '.join(command)}: {done.stderr.strip() or done.stdout.strip()}")
     return done.stdout
+
+
+def run_alone() -> None:
+    """Starts this program again under the lock of the gate, unless it has that."""
+    if "NODES_LOCK_HELD" not in os.environ:
+        os.execv(Path(__file__).resolve().parents[3] / ".ci/alone", ["alone", sys.executable, *sys.orig_argv[1:]])
 
 
 def cpu_seconds(proc: Path) -> float:

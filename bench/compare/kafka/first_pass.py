@@ -19,7 +19,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from capacity import await_health, show
-from clusters import Cluster, Failure, addresses, drop_page_cache, listens, run, start_ringwood
+from clusters import Cluster, Failure, addresses, drop_page_cache, listens, run, run_alone, start_ringwood
 
 RECORD_SIZE = 1024
 # The flags of `bench`, and the bytes to write.
@@ -27,6 +27,7 @@ LOADS = {"full": ("--closed --prepared 15 --concurrency 9000 --duration 2s", 1e9
 COPIED = r'^ringwood_(?:read_copied_bytes_total|kafka_fetched_bytes_total\{path="copied"\}) (\S+)'
 # The metrics are this old at most.
 SCRAPE_SECONDS = 1.1
+BALANCE_SECONDS = 8
 
 
 def counts(cluster: Cluster, home: Path, port: int) -> dict[str, float]:
@@ -57,7 +58,7 @@ def restart(cluster: Cluster, home: Path, ports: range) -> None:
 
 def measure(args: argparse.Namespace, binary: str, load: str, partitions: int, reader: str) -> None:
     logs, (flags, wanted) = [f"t-{it}" for it in range(partitions)], LOADS[load]
-    client, http = [args.ringwood[0], f"--endpoints={','.join(addresses(args.port + 3))}"], args.port + 6
+    client, http = [args.client or binary, f"--endpoints={','.join(addresses(args.port + 3))}"], args.port + 6
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=args.dir)))
         cluster = start_ringwood(stack, home, args.port, binary, 1, ["--memory=8GiB", f"--http=127.0.0.1{{node}}:{http}"])
@@ -67,14 +68,16 @@ def measure(args: argparse.Namespace, binary: str, load: str, partitions: int, r
         bench = f"bench --kafka {cluster.bootstrap} --log {','.join(logs)} --payload {RECORD_SIZE} --warmup 0s -o json {flags}"
         reports: list[dict[str, float]] = []
         while (size := RECORD_SIZE * sum(it["acked"] for it in reports)) < wanted:
-            reports.append(json.loads(run([args.ringwood[0], *bench.split()])))
+            reports.append(json.loads(run([client[0], *bench.split()])))
         commands = [[*client, "read", it] for it in logs]
         if reader == "kcat":
-            commands = [["kcat", "-Ceq", "-b", cluster.bootstrap, "-t", "t", "-f", "", "-X", "fetch.queue.backoff.ms=1"]]
+            commands = [["kcat", "-Ceq", "-b", cluster.bootstrap, "-t", "t", "-f", "", "-X", "queued.min.messages=10000000", "-X", "queued.max.messages.kbytes=2000000"]]
         for state in ["first pass", "cold"] if args.cold else ["first pass"]:
             if state == "cold":
                 restart(cluster, home, range(args.port, http))
                 await_health(client)
+                run([*client, "leader", "balance"])
+                time.sleep(BALANCE_SECONDS)
             cluster.settle(10)
             before, began = counts(cluster, home, http), time.monotonic()
             with ThreadPoolExecutor(len(commands)) as pool:
@@ -86,7 +89,8 @@ def measure(args: argparse.Namespace, binary: str, load: str, partitions: int, r
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("ringwood", nargs="+", help="the binaries that serve; the first is also the client")
+    parser.add_argument("ringwood", nargs="+", help="the binaries that serve")
+    parser.add_argument("--client", help="the binary that writes and reads; by default the one that serves")
     parser.add_argument("--loads", nargs="+", default=list(LOADS), choices=LOADS)
     parser.add_argument("--partitions", nargs="+", default=[12, 100], type=int)
     parser.add_argument("--readers", nargs="+", default=["kcat", "read"], choices=["kcat", "read"])
@@ -94,6 +98,7 @@ def main() -> None:
     parser.add_argument("--dir", default="/var/tmp", help="for temporary data, on the disk to measure")
     parser.add_argument("--port", default=19400, type=int, help="the first of seven ports")
     args = parser.parse_args()
+    run_alone()
     for load, partitions, reader, binary in itertools.product(args.loads, args.partitions, args.readers, args.ringwood):
         measure(args, binary, load, partitions, reader)
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from statistics import median
 
 from capacity import SATURATED, SETTLE_SECONDS, await_health, show
-from clusters import Cluster, Failure, addresses, drop_page_cache, listens, run
+from clusters import Cluster, Failure, addresses, drop_page_cache, listens, run, run_alone
 
 LOG_COUNT = 100
 LOGS = [f"log-{number}" for number in range(LOG_COUNT)]
@@ -116,6 +116,7 @@ def main() -> None:
     parser.add_argument("--dir", default="/var/tmp", help="for temporary data, on the disk to measure")
     parser.add_argument("--port", default=19400, type=int)
     args = parser.parse_args()
+    run_alone()
     with ExitStack() as stack:
         nodes = {binary: create(stack, args, binary) for binary in args.ringwood}
         runs: dict[str, list[dict[str, float]]] = {it: [] for it in nodes}
