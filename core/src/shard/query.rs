@@ -27,9 +27,11 @@ impl<'a> Query<'a> {
 
     /// The cache beyond its window.
     pub fn cache_usage(self) -> ReadCacheUsage {
-        let [bytes, held_bytes, limit_bytes, evicted_bytes] = self.0.replicas.journal.cache.usage();
+        let [bytes, free_bytes, held_bytes, limit_bytes, evicted_bytes] =
+            self.0.replicas.journal.cache.usage();
         ReadCacheUsage {
             bytes,
+            free_bytes,
             held_bytes,
             limit_bytes,
             evicted_bytes,

@@ -29,15 +29,9 @@ const REQUEST_SIZE_MAX: u64 = 512 << 10;
 pub struct Announcements(BTreeMap<u64, BTreeMap<GroupId, (Nanos, Option<Span>)>>);
 
 impl Announcements {
-    /// Notes a fetch's read at a position of a segment, with the spans from there on. Returns the joint read that should
-    /// replace it, if other logs need that file too. `capacity` is the cache's room for disk reads.
-    pub fn on_read(
-        &mut self,
-        now: Nanos,
-        spans: &[Span],
-        position: u64,
-        capacity: usize,
-    ) -> Option<JointRead> {
+    /// Notes the spans that a fetch reads next. `capacity` is the cache's room for disk reads. Returns whether the first
+    /// is new, as it is for a reader that has just started.
+    pub fn announce(&mut self, now: Nanos, spans: &[Span], capacity: usize) -> bool {
         let is_recent = |at: Nanos| now < at.after(ANNOUNCEMENT_TTL);
         if self.0.len() > FILE_COUNT_MAX {
             self.0
@@ -47,19 +41,25 @@ impl Announcements {
         let count = AHEAD_COUNT_MAX.min(capacity / (2 * JOURNAL_FILE_SIZE as usize));
         let is_scattered =
             |it: &&Span| it.map.size() < it.map.sources().len() as u64 * EXTENT_SIZE_MAX;
+        let mut is_new = false;
         for span in spans.iter().take(count).filter(is_scattered) {
             let logs = self.0.entry(span.file).or_default();
-            if logs
-                .get(&span.segment.0)
-                .is_none_or(|it| it.1.is_some() || !is_recent(it.0))
-            {
+            let known = logs.get(&span.segment.0).filter(|it| is_recent(it.0));
+            is_new |= known.is_none() && span.file == spans[0].file;
+            if known.is_none_or(|it| it.1.is_some()) {
                 logs.insert(span.segment.0, (now, Some(span.clone())));
             }
         }
-        let first = spans.first().filter(|it| it.range().start <= position)?;
-        let logs = self.0.get_mut(&first.file)?;
-        let own = logs.get_mut(&first.segment.0)?.1.take()?;
-        let others = logs.values_mut().filter(|it| is_recent(it.0));
+        is_new
+    }
+
+    /// Marks a span as read. Returns the joint read that should do that, if other logs need its file too.
+    pub fn take(&mut self, now: Nanos, span: &Span) -> Option<JointRead> {
+        let logs = self.0.get_mut(&span.file)?;
+        let own = logs.get_mut(&span.segment.0)?.1.take()?;
+        let others = logs
+            .values_mut()
+            .filter(|it| now < it.0.after(ANNOUNCEMENT_TTL));
         let all = Vec::from_iter(others.filter_map(|it| it.1.take()).chain([own]));
         (all.len() > 1).then(|| JointRead::new(all))
     }
@@ -190,14 +190,13 @@ mod tests {
     ) -> Option<(usize, f64)> {
         let (mut all, mut count) = (Announcements::default(), 0);
         for log in logs {
-            assert!(all.on_read(Nanos(0), &spans(log), 0, capacity).is_none());
+            assert!(all.announce(Nanos(0), &spans(log), capacity));
+            assert!(!all.announce(Nanos(0), &spans(log), capacity));
             count += 1;
         }
-        let joint = all.on_read(pause, &spans(0)[file..], (file as u64) << 20, capacity)?;
-        assert!(
-            all.on_read(pause, &spans(0)[file..], (file as u64) << 20, capacity)
-                .is_none()
-        );
+        all.announce(pause, &spans(0)[file..], capacity);
+        let joint = all.take(pause, &spans(0)[file])?;
+        assert!(all.take(pause, &spans(0)[file]).is_none());
         let size: usize = joint.requests().map(|it| it.1).sum();
         Some((
             joint.requests().count(),

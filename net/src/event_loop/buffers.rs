@@ -91,7 +91,8 @@ impl EventLoop {
     }
 
     pub(super) fn advance_buffers(&mut self, now: Nanos) {
-        let size = self.shard.query().cache_usage().bytes;
+        let usage = self.shard.query().cache_usage();
+        let size = usage.bytes + usage.free_bytes;
         while let Some(done) = self.buffers.worker.take() {
             match done {
                 Done::Populated(region) => {
@@ -132,7 +133,7 @@ impl EventLoop {
         while let Some(task) = tasks.pop_front_if(|_| worker.pending_count() < PENDING_COUNT_MAX) {
             worker.submit(task);
         }
-        if self.shard.query().cache_usage().held_bytes > 0 {
+        if usage.held_bytes > 0 {
             memory::want_back(now);
         }
         if self.buffers.copy_at <= now && memory::is_wanted_back() {

@@ -142,6 +142,7 @@ impl EventLoop {
                     source,
                     position,
                     size,
+                    has_gathered: false,
                 };
                 self.upkeep_at = Nanos(0);
                 self.read(now, read);

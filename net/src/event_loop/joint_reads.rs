@@ -11,6 +11,8 @@ use super::reads::Read;
 use super::{EventLoop, Job};
 use crate::ring::{File, IoError, Outcome};
 
+/// A new reader waits this long for others, such as the further partitions of its consumer.
+const GATHER_TIME: Nanos = Nanos::from_millis(1);
 /// A fetch waits for at most this many files. Beyond that, it reads its own blocks.
 const QUEUE_COUNT_MAX: usize = 4;
 /// The requests of a round, and those while the journal is being written.
@@ -26,7 +28,7 @@ pub(super) struct JointReads {
 }
 
 impl EventLoop {
-    /// Returns whether a joint read replaces this read for a fetch.
+    /// Returns whether this read for a fetch waits for a joint read, or for other readers.
     pub(super) fn read_jointly(
         &mut self,
         now: Nanos,
@@ -43,10 +45,16 @@ impl EventLoop {
         let Some(span) = spans.first() else {
             return false;
         };
-        if let Some((.., loads)) = queue.iter_mut().find(|it| it.0.has(span)) {
+        if announcements.announce(now, spans, capacity) && !read.has_gathered {
+            let read = Read {
+                has_gathered: true,
+                ..read
+            };
+            self.reads.defer_until(now.after(GATHER_TIME), read);
+        } else if let Some((.., loads)) = queue.iter_mut().find(|it| it.0.has(span)) {
             loads.push(read.load);
         } else if queue.len() < QUEUE_COUNT_MAX
-            && let Some(joint) = announcements.on_read(now, spans, read.position, capacity)
+            && let Some(joint) = announcements.take(now, span)
             && let Ok(Some(file)) = self.files.directory.open_shared(joint.file())
         {
             queue.push_back((joint, file, vec![read.load]));

@@ -27,6 +27,8 @@ pub(crate) struct Read {
     pub(crate) source: Source,
     pub(crate) position: u64,
     pub(crate) size: usize,
+    /// It has waited for other readers to join it.
+    pub(crate) has_gathered: bool,
 }
 
 /// Unfinished reads.
@@ -45,8 +47,12 @@ impl Reads {
     }
 
     fn defer(&mut self, now: Nanos, read: Read) {
+        self.defer_until(now.after(RETRY_DELAY), read);
+    }
+
+    pub(super) fn defer_until(&mut self, at: Nanos, read: Read) {
         self.deferred.push(read);
-        self.retry_at.get_or_insert(now.after(RETRY_DELAY));
+        self.retry_at = Some(self.retry_at.map_or(at, |it| it.min(at)));
     }
 }
 

@@ -7,13 +7,15 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 
 use super::Cache;
-use crate::id::{GroupId, Index, Lsn};
+use crate::id::{GroupId, Index, Lsn, Nanos};
 use crate::limits::SECTOR_SIZE;
 use crate::log::arena::Region;
 
 const HUGE_PAGE_SIZE: usize = 2 << 20;
 /// The free slabs that a growing cache has ready. They cover a late worker thread.
 const SPARE_COUNT: usize = 8;
+/// Further free slabs stay until none has been needed for this long. New pages cost more than a write to them.
+const IDLE_TIME: Nanos = Nanos::from_millis(60_000);
 /// The held slabs that do not count against the limit.
 const HELD_COUNT_MAX: usize = 8;
 /// Disk reads may take a quarter of the cache from written blocks, and at least this many slabs.
@@ -123,6 +125,8 @@ pub(super) struct Slabs {
     pub(super) index_size: usize,
     regions: Vec<Region>,
     evicted_size: usize,
+    /// When the host first saw that no further slab was put to use.
+    idle_since: Option<Nanos>,
 }
 
 impl Slabs {
@@ -194,6 +198,7 @@ impl Cache {
             {
                 self.slabs.open = slab.rest.split_off(0);
                 self.slabs.window.push_back(Used::new(slab, false));
+                self.slabs.idle_since = None;
                 self.slabs.is_growing |= 2 * self.slabs.window.len() > self.slabs.window_count;
                 continue;
             }
@@ -278,6 +283,7 @@ impl Cache {
         }
         let slab = (self.slabs.free.pop()).unwrap_or_else(|| Slab::new(self.slabs.size));
         self.slabs.kept.push_back(Used::new(slab, true));
+        self.slabs.idle_since = None;
         self.read_memory(size)
     }
 
@@ -334,19 +340,22 @@ impl Cache {
         self.shrink(0);
     }
 
-    /// The bytes in use beyond the window, those that are held, the limit, and the bytes evicted so far.
-    pub(crate) fn usage(&self) -> [u64; 4] {
-        let Slabs {
-            size,
-            kept,
-            held,
-            index_size,
-            limit,
-            evicted_size,
-            ..
-        } = &self.slabs;
-        let used = (kept.len() + index_size / size) * size;
-        [used, held.len() * size, limit.unwrap_or(0), *evicted_size].map(|it| it as u64)
+    /// The bytes beyond the window that are in use, free and held, the limit, and the bytes evicted so far.
+    pub(crate) fn usage(&self) -> [u64; 5] {
+        let (slabs, size) = (&self.slabs, self.slabs.size);
+        let [used, free, held] = [
+            slabs.kept.len() + slabs.index_size / size,
+            slabs.free.len(),
+            slabs.held.len(),
+        ];
+        [
+            used * size,
+            free * size,
+            held * size,
+            slabs.limit.unwrap_or(0),
+            slabs.evicted_size,
+        ]
+        .map(|it| it as u64)
     }
 
     /// Whether readers may get slices. Otherwise they hold too many slabs, and must get copies.
@@ -371,9 +380,10 @@ impl Cache {
     }
 
     /// A free slab that the host should return to the kernel.
-    pub(crate) fn take_surplus(&mut self) -> Option<Slab> {
+    pub(crate) fn take_surplus(&mut self, now: Nanos) -> Option<Slab> {
         let slabs = &mut self.slabs;
-        (slabs.room() < 0 || slabs.free.len() > 2 * SPARE_COUNT).then_some(())?;
+        let is_idle = now.since(*slabs.idle_since.get_or_insert(now)) >= IDLE_TIME;
+        (slabs.room() < 0 || is_idle && slabs.free.len() > SPARE_COUNT).then_some(())?;
         let at = slabs.free.iter().position(|it| !it.is_permanent)?;
         Some(slabs.free.swap_remove(at))
     }

@@ -46,6 +46,8 @@ pub struct Counters {
 pub struct ReadCacheUsage {
     /// In use.
     pub bytes: u64,
+    /// Allocated, and ready for use.
+    pub free_bytes: u64,
     /// Evicted, but still held by replies.
     pub held_bytes: u64,
     /// The most that it may use.

@@ -123,7 +123,7 @@ impl Reader<'_> {
     pub(super) fn cache_request(&mut self) -> Option<Request> {
         let cache = &mut self.replicas.journal.cache;
         let order = cache.order_slab().map(Request::AllocateSlab);
-        let request = order.or_else(|| cache.take_surplus().map(Request::FreeSlab));
+        let request = order.or_else(|| cache.take_surplus(self.cx.now).map(Request::FreeSlab));
         self.reader.is_cache_due = request.is_some();
         request
     }

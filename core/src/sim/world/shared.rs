@@ -45,8 +45,8 @@ impl World<'_> {
         process.shard.query().read_capacity(read.load)?;
         let spans = disk.shared_files().cached((group, number))?;
         let spans = &spans[spans.partition_point(|it| it.range().end <= read.position)..];
-        let mut joint =
-            (process.announcements).on_read(self.now, spans, read.position, usize::MAX)?;
+        process.announcements.announce(self.now, spans, usize::MAX);
+        let mut joint = process.announcements.take(self.now, spans.first()?)?;
         let mut parts = Vec::new();
         for (position, size) in Vec::from_iter(joint.requests()) {
             let mut bytes = vec![0; size];

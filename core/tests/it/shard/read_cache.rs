@@ -1,6 +1,7 @@
 //! The cache: what readers share, what a replay may evict, what they may hold, and what is never served from it.
 
 use ringwood_core::frame::code::{FetchOutcome, ReadMode};
+use ringwood_core::id::Nanos;
 use ringwood_core::shard::{Effect, Shape};
 
 use super::rebuild::{LOG, cold, read_on};
@@ -108,6 +109,23 @@ fn a_reader_that_holds_the_whole_cache_stops_no_append_and_keeps_its_bytes() {
     );
     bench.fill(LOG, 600..620, RECORD_SIZE);
     assert_eq!(bench.observe().read_cache.held_bytes, 0);
+}
+
+#[test]
+fn trimmed_memory_is_reused_and_returned_once_the_shard_is_idle() {
+    let mut bench = Bench::new();
+    bench.set_read_cache_size(LARGE);
+    bench.fill(LOG, 0..300, RECORD_SIZE);
+    let slab_count = bench.slab_count;
+    for end in [300, 500] {
+        bench.send_trim(LOG, end);
+        bench.turns(8);
+        assert_eq!(bench.slab_count, slab_count);
+        bench.fill(LOG, end..end + 200, RECORD_SIZE);
+    }
+    bench.send_trim(LOG, 700);
+    bench.run_for(Nanos::from_millis(62_000));
+    assert!(bench.slab_count < slab_count / 2);
 }
 
 #[test]
