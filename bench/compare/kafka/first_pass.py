@@ -19,7 +19,16 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from capacity import await_health, show
-from clusters import Cluster, Failure, addresses, drop_page_cache, listens, run, run_alone, start_ringwood
+from clusters import (
+    Cluster,
+    Failure,
+    addresses,
+    drop_page_cache,
+    listens,
+    run,
+    run_alone,
+    start_ringwood,
+)
 
 RECORD_SIZE = 1024
 # The flags of `bench`, and the bytes to write.

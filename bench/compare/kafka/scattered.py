@@ -19,7 +19,15 @@ from pathlib import Path
 from statistics import median
 
 from capacity import SATURATED, SETTLE_SECONDS, await_health, show
-from clusters import Cluster, Failure, addresses, drop_page_cache, listens, run, run_alone
+from clusters import (
+    Cluster,
+    Failure,
+    addresses,
+    drop_page_cache,
+    listens,
+    run,
+    run_alone,
+)
 
 LOG_COUNT = 100
 LOGS = [f"log-{number}" for number in range(LOG_COUNT)]
