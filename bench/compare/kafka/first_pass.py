@@ -42,7 +42,8 @@ BALANCE_SECONDS = 8
 def counts(cluster: Cluster, home: Path, port: int) -> dict[str, float]:
     """The totals so far, in units that a division by megabytes completes."""
     device = home.stat().st_dev
-    requests, _, sectors = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()[:3]
+    requests = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()[0]
+    read = sum(int((it / "io").read_text().partition("\nread_bytes:")[2].split()[0]) for it in cluster.procs)
     faults = sum(int((it / "stat").read_text().rpartition(")")[2].split()[7]) for it in cluster.procs)
     cpu, copied = cluster.cpu_seconds(), 0.0
     time.sleep(SCRAPE_SECONDS)
@@ -50,7 +51,7 @@ def counts(cluster: Cluster, home: Path, port: int) -> dict[str, float]:
         with urllib.request.urlopen(f"http://127.0.0.1{node}:{port}/metrics") as page:
             copied += sum(map(float, re.findall(COPIED, page.read().decode(), re.MULTILINE)))
     return {
-        "disk kB/MB": 512 * int(sectors) / 1e3, "requests/MB": int(requests), "faults/MB": faults,
+        "disk kB/MB": read / 1e3, "requests/MB": int(requests), "faults/MB": faults,
         "copied kB/MB": copied / 1e3, "CPU ms/GB": 1e6 * cpu,
     }
 

@@ -70,10 +70,9 @@ impl Buffers {
         })
     }
 
-    /// The limit of a shard's cache that has `size` bytes. Other shards and nodes see the same headroom, so it takes
-    /// only a part of that until the next check.
+    /// The limit of a shard's cache that has `size` bytes.
     fn cache_limit(&self, size: u64, headroom: Option<isize>) -> usize {
-        let part = |it: isize| it.min(it / 4) / self.shard_count.cast_signed();
+        let part = |it: isize| it / self.shard_count.cast_signed();
         let limit = headroom.map_or(usize::MAX, |it| {
             (size as usize).saturating_add_signed(part(it))
         });

@@ -69,7 +69,10 @@ pub(crate) struct Cache {
     slabs: Slabs,
     /// Each log's entries ascend, and do not overlap.
     logs: BTreeMap<GroupId, VecDeque<Entry>>,
+    /// The bytes that were read ahead and that no fetch has reached, and their limit. It is halved when such blocks are
+    /// evicted, and rises with each slab of disk reads.
     unread_size: usize,
+    unread_size_max: usize,
 }
 
 impl Cache {
@@ -78,6 +81,7 @@ impl Cache {
             slabs: Slabs::new(slab_size, window_count),
             logs: BTreeMap::new(),
             unread_size: 0,
+            unread_size_max: usize::MAX,
         }
     }
 
@@ -167,9 +171,9 @@ impl Cache {
         (entry.bounds.start <= offset).then_some((entry.bounds.end, entry.size))
     }
 
-    /// The bytes that were read ahead, and that no fetch has reached.
-    pub(crate) fn unread_size(&self) -> usize {
-        self.unread_size
+    /// Whether `size` further bytes of read-ahead are likely to stay until they are fetched.
+    pub(crate) fn may_read_ahead(&self, size: usize) -> bool {
+        self.unread_size + size <= self.unread_size_max.min(self.read_capacity() / 3)
     }
 
     /// Drops a log's entries that end at or before an offset.
@@ -189,6 +193,7 @@ impl Cache {
     }
 
     fn remove_entries(&mut self, slab: &Used) {
+        let unread_size = self.unread_size;
         for (log, first) in &slab.keys {
             if let Some(entries) = self.logs.get_mut(log)
                 && let at = entries.partition_point(|it| it.bounds.last < *first)
@@ -197,6 +202,9 @@ impl Cache {
             {
                 self.unread_size -= usize::from(entry.is_unread) * entry.size;
             }
+        }
+        if self.unread_size < unread_size {
+            self.unread_size_max = self.unread_size_max.min(unread_size) / 2;
         }
     }
 }

@@ -283,6 +283,7 @@ impl Cache {
         }
         let slab = (self.slabs.free.pop()).unwrap_or_else(|| Slab::new(self.slabs.size));
         self.slabs.kept.push_back(Used::new(slab, true));
+        self.unread_size_max = self.unread_size_max.saturating_add(self.slabs.size / 16);
         self.slabs.idle_since = None;
         self.read_memory(size)
     }

@@ -54,11 +54,8 @@ impl Reader<'_> {
             fill.ahead_size = fill.ahead_size.max(size);
             return;
         }
-        // More than this would be evicted before it is read.
         let coming_size = (fills.len() + 1) * (self.cx.shape.segment_read_size / 2);
-        if fills.len() < FILL_COUNT_MAX
-            && cache.unread_size() + coming_size <= cache.read_capacity() / 2
-        {
+        if fills.len() < FILL_COUNT_MAX && cache.may_read_ahead(coming_size) {
             fills.entry((slot, from)).or_default().ahead_size = size;
             self.queue_fill(slot, from);
         }

@@ -184,6 +184,22 @@ fn a_second_replay_reads_nothing_from_the_disk() {
 }
 
 #[test]
+fn read_ahead_yields_when_a_small_cache_evicts_it_unread() {
+    let mut bench = Bench::with_logs(8, SHAPE);
+    (1..=8).for_each(|log| bench.fill(log, 0..100, RECORD_SIZE));
+    bench.restart();
+    bench.set_read_cache_size(1 << 20);
+    let mut offsets = [0; 8];
+    while offsets.iter().any(|it| *it < 100) {
+        for (log, at) in (1..).zip(&mut offsets).filter(|it| *it.1 < 100) {
+            *at = bench.read(log, *at..*at + 1, |at| record(RECORD_SIZE, at as u8));
+        }
+    }
+    let it = bench.observe().counters;
+    assert!(it.read_disk_bytes < it.read_bytes * 3 / 2, "{it:?}");
+}
+
+#[test]
 fn fetches_behind_damage_do_not_search_it_again() {
     let (mut bench, count) = cold();
     // The rebuild waits for its first write.
