@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringwood_net::Cluster;
-use ringwood_net::client::{Client, ConnectError, ReadMode};
+use ringwood_net::client::{Client, ConnectError, ReadMode, ReadRequest};
 use ringwood_testing::{HANG_TIMEOUT, cluster_options, embed_sharded, tempdir};
 use tokio::time::{sleep, timeout};
 
@@ -49,7 +49,7 @@ fn record(number: u64) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn readers_get_the_cached_bytes_themselves_from_every_shard() {
+async fn only_a_borrowing_reader_gets_the_cached_bytes_themselves() {
     let dir = tempdir();
     let cluster = start(dir.path());
     let (writer, reader) = (connect(&cluster).await, connect(&cluster).await);
@@ -70,10 +70,18 @@ async fn readers_get_the_cached_bytes_themselves_from_every_shard() {
             assert!(fetched.await.unwrap().records[0].bytes == record(number));
         }
         // The first result stays alive, so a copy could not have its address.
-        let first = fetch(&writer, 23).await.unwrap();
-        let second = fetch(&reader, 23).await.unwrap();
-        let [first, second] = [&first, &second].map(|it| it.records[0].bytes.as_ptr());
-        assert_eq!(first, second);
+        for borrows in [false, true] {
+            let request = ReadRequest {
+                borrows,
+                ..ReadRequest::new(23, 1 << 20)
+            };
+            let id = writer.log_id(log).unwrap();
+            let first = writer.read_stored(id, request).await.unwrap();
+            let second = reader.read_stored(id, request).await.unwrap();
+            let [first, second] =
+                [&first, &second].map(|it| it.blocks().unwrap()[0].bytes().as_ptr());
+            assert_eq!(first == second, borrows);
+        }
     }
     await_counts(&cluster, |clients, pipes| clients == pipes && pipes >= 4).await;
 }

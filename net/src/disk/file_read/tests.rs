@@ -115,7 +115,17 @@ fn a_linked_segment_is_read_as_slices_of_the_rings_buffers() {
             assert!(buffers.iter().any(holds), "a slice was copied");
         }
         // The large gaps are not read.
-        assert!((expected.len()..3 << 19).contains(&result.disk_size));
+        let is_used = |buffer: &&Bytes| {
+            (result.slices.iter()).any(|it| buffer.as_ptr_range().contains(&it.as_ptr()))
+        };
+        assert!(
+            buffers
+                .iter()
+                .filter(is_used)
+                .map(Bytes::len)
+                .sum::<usize>()
+                < 3 << 19
+        );
     }
 }
 
