@@ -86,7 +86,7 @@ def measure(args: argparse.Namespace, binary: str, load: str, partitions: int, r
             if state == "cold":
                 restart(cluster, home, range(args.port, http))
                 await_health(client)
-                run([*client, "leader", "balance"])
+                run([*client, "leader", "balance", "--yes"])
                 time.sleep(BALANCE_SECONDS)
             cluster.settle(10)
             before, began = counts(cluster, home, http), time.monotonic()
