@@ -158,7 +158,7 @@ impl Rpc {
         effects: &mut Effects,
     ) {
         self.write(body, PayloadClaim::default());
-        isolation.write(&mut self.scratch);
+        isolation.write(0, &mut self.scratch);
         self.send_written(connection, Vec::new(), effects);
     }
 

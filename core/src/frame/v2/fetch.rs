@@ -1,4 +1,4 @@
-//! A fetch's isolation. It is in the padding of `Fetch`, which older nodes ignore.
+//! A fetch's isolation and reader. They are in the padding of `Fetch`, which older nodes ignore.
 
 use std::mem::offset_of;
 
@@ -9,9 +9,13 @@ use crate::frame::sum::crc32c;
 use crate::frame::{Frame, Kind};
 
 const ISOLATION_AT: usize = offset_of!(ArchivedFetch, mode) + 1;
+const READER_AT: usize = ISOLATION_AT + 1;
 
 /// The delay in a `busy` reply whose records have yet to come from the archive or a backup.
 pub(crate) const UNAVAILABLE_RETRY_US: u32 = 10_001;
+
+/// The delay in a `busy` reply whose fetch has waited in line. The node is serving others, and keeps the reader's place.
+pub(crate) const IN_LINE_RETRY_US: u32 = 1;
 
 codes! {
     /// How a fetch treats transactions.
@@ -30,9 +34,9 @@ codes! {
 }
 
 impl Isolation {
-    /// Adds it to the header and body of a `Fetch` frame.
-    pub(crate) fn write(self, head: &mut [u8]) {
-        if self == Self::None {
+    /// Adds it and the reader to the header and body of a `Fetch` frame.
+    pub(crate) fn write(self, reader: u16, head: &mut [u8]) {
+        if self == Self::None && reader == 0 {
             return;
         }
         let (bytes, body) = head
@@ -40,6 +44,7 @@ impl Isolation {
             .expect("a frame");
         let mut header = FrameHeader::read_as(Kind::Fetch, bytes);
         body[ISOLATION_AT] = self.code();
+        body[READER_AT..][..2].copy_from_slice(&reader.to_le_bytes());
         header.body_sum = crc32c(&body[..header.body_size as usize]);
         *bytes = header.write_as(Kind::Fetch.code());
     }
@@ -48,4 +53,9 @@ impl Isolation {
     pub(crate) fn of(frame: &Frame<'_>) -> Self {
         Self::from_code(frame.body[ISOLATION_AT]).unwrap_or(Self::Committed)
     }
+}
+
+/// Which of its connection's readers has sent a `Fetch` frame. Each reader gets an equal share of the node.
+pub(crate) fn reader_of(frame: &Frame<'_>) -> u16 {
+    u16::from_le_bytes([frame.body[READER_AT], frame.body[READER_AT + 1]])
 }
