@@ -20,7 +20,7 @@ const PROBE_DIAL_COUNT_MAX: usize = 7;
 
 /// A leader that answers other requests counts as busy, not silent, for this long. Otherwise a
 /// short queue makes each of a thousand logs probe the other nodes, which lengthens the queue.
-const BUSY_SPAN: Nanos = Nanos::from_millis(250);
+pub(super) const BUSY_SPAN: Nanos = Nanos::from_millis(250);
 
 /// Each unanswered request of the client adds this to the time until a connected leader counts as silent,
 /// and to the pause between probes. Otherwise a short stall makes a thousand logs probe at once.
@@ -150,7 +150,7 @@ impl Log {
         } else {
             AskError::TimedOut
         };
-        self.requests.expire(now, reason, cx.effects);
+        self.requests.expire(now, reason, cx.rpc, cx.effects);
     }
 
     fn needs_leader(&self) -> bool {

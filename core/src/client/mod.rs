@@ -423,7 +423,7 @@ impl Client {
                 group,
                 token,
                 request,
-            } => self.fetch(now, group, token, request, Isolation::None, effects),
+            } => self.fetch(now, group, token, request, (Isolation::None, 0), effects),
             Input::Trim {
                 group,
                 token,
@@ -481,7 +481,7 @@ impl Client {
         self.drive(now, group, effects);
     }
 
-    /// Like [`Input::Fetch`], with an isolation. Pass the result to [`FetchedBlocks::take_stability`].
+    /// Like [`Input::Fetch`], with an isolation and the number of its reader. Pass the result to [`FetchedBlocks::take_stability`].
     #[doc(hidden)]
     pub fn fetch(
         &mut self,
@@ -489,14 +489,14 @@ impl Client {
         group: GroupId,
         token: u64,
         request: FetchRequest,
-        isolation: Isolation,
+        (isolation, reader): (Isolation, u16),
         effects: &mut Effects,
     ) {
         self.on_request_submitted(
             now,
             group,
             token,
-            RequestKind::Fetch(request, isolation),
+            RequestKind::Fetch(request, isolation, reader),
             effects,
         );
     }

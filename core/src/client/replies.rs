@@ -177,6 +177,7 @@ impl Client {
         let term = Term(body.term.to_native());
         let hint = hint(body.leader.to_native());
         let Source { connection, from } = source;
+        self.rpc.on_fetch_reply(now, request);
         let group = match self.rpc.take_request(now, connection, request) {
             Some(Purpose::Probe(group)) => {
                 let outcome = FetchOutcome::from_code(body.outcome)?;

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::AppendError;
 use super::effects::{Effect, Effects};
 use super::fetched::Fetched;
+use super::log::BUSY_SPAN;
 use super::produce::Advice;
 use super::rpc::{Purpose, Rpc};
 use crate::frame::client::{
@@ -24,7 +25,7 @@ use crate::frame::code::{
 use crate::frame::payload::Payload;
 use crate::frame::v2::LEASE_READ_MODE;
 use crate::frame::v2::append::MODE_ATTRIBUTES;
-use crate::frame::v2::fetch::{Isolation, UNAVAILABLE_RETRY_US};
+use crate::frame::v2::fetch::{IN_LINE_RETRY_US, Isolation, UNAVAILABLE_RETRY_US};
 use crate::frame::v2::trim::STALE_TOKEN;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Offset};
 use crate::log::transactions::Stability;
@@ -130,9 +131,15 @@ pub(super) struct FetchPayload<'a> {
 /// The kind of a request, with its arguments.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum RequestKind {
-    Fetch(FetchRequest, Isolation),
-    Transfer { to: NodeId },
-    Trim { before: Offset, fence: u64 },
+    /// With the number of its reader.
+    Fetch(FetchRequest, Isolation, u16),
+    Transfer {
+        to: NodeId,
+    },
+    Trim {
+        before: Offset,
+        fence: u64,
+    },
 }
 
 impl RequestKind {
@@ -166,8 +173,12 @@ struct Request {
     wait_until: Nanos,
     /// When the request times out.
     deadline: Nanos,
+    /// How far progress moves the deadline.
+    timeout: Nanos,
     not_before: Nanos,
     current: Option<Attempt>,
+    /// A fetch's first attempt on its present connection since the last reply.
+    unanswered: Option<Attempt>,
     /// Set once a node reports the fetched blocks as corrupt.
     lost_blocks: Option<LostBlocks>,
     /// A leader has started this transfer.
@@ -202,9 +213,21 @@ impl Request {
         effects.push_with_error(self.kind.failed(self.token, error), cause);
     }
 
+    /// Gives a fetch more time while its reply may be queued behind those that arrive. A node answers every
+    /// fetch in time, so that no longer holds once it has answered one that was sent after this one was overdue.
+    fn follow_flow(&mut self, rpc: &Rpc) {
+        let (Some(current), Some(first)) = (&mut self.current, self.unanswered) else {
+            return;
+        };
+        let flow = rpc.flow(current.connection);
+        if flow.heard_at >= first.due && flow.asked_at < first.due.after(REPLY_TIMEOUT) {
+            current.due = current.due.max(flow.heard_at.after(BUSY_SPAN));
+            self.deadline = self.deadline.max(flow.heard_at.after(self.timeout));
+        }
+    }
+
     fn needs_leader(&self) -> bool {
-        let any =
-            matches!(self.kind, RequestKind::Fetch(fetch, _) if fetch.mode == ReadMode::AnyReplica);
+        let any = matches!(self.kind, RequestKind::Fetch(fetch, ..) if fetch.mode == ReadMode::AnyReplica);
         !any && self.lost_blocks.is_none()
     }
 
@@ -243,7 +266,7 @@ impl Requests {
 
     pub(super) fn push(&mut self, now: Nanos, token: u64, kind: RequestKind, timeout: Nanos) {
         let wait = match kind {
-            RequestKind::Fetch(fetch, _) => fetch.wait,
+            RequestKind::Fetch(fetch, ..) => fetch.wait,
             RequestKind::Transfer { .. } | RequestKind::Trim { .. } => Nanos(0),
         };
         self.list.push(Request {
@@ -251,8 +274,10 @@ impl Requests {
             kind,
             wait_until: now.after(wait),
             deadline: now.after(wait).after(timeout),
+            timeout,
             not_before: now,
             current: None,
+            unanswered: None,
             lost_blocks: None,
             is_started: false,
             is_within_log: false,
@@ -357,7 +382,7 @@ impl Requests {
             let group = group.0;
             let mut due = now;
             match pending.kind {
-                RequestKind::Fetch(fetch, isolation) => {
+                RequestKind::Fetch(fetch, isolation, reader) => {
                     let mut wait = pending.wait_until.since(now).min(WAIT_MAX);
                     let mut mode = fetch.mode;
                     let uses_leases = rpc.uses_leases;
@@ -382,7 +407,9 @@ impl Requests {
                             0
                         },
                     };
-                    rpc.send_fetch(connection, &body, isolation, effects);
+                    rpc.send_fetch(connection, &body, (isolation, reader), effects);
+                    let first = pending.unanswered.filter(|it| it.connection == connection);
+                    pending.unanswered = first.or(Some(Attempt { connection, due }));
                 }
                 RequestKind::Transfer { to } => {
                     let body = Transfer {
@@ -451,9 +478,9 @@ impl Requests {
         };
         let end_offset = Offset(reply.end_offset.to_native());
         let first_offset = Offset(reply.first_offset.to_native());
-        pending.current = None;
+        (pending.current, pending.unanswered) = (None, None);
         let empty_size = match pending.kind {
-            RequestKind::Fetch(_, Isolation::None) => 0,
+            RequestKind::Fetch(_, Isolation::None, _) => 0,
             _ => Stability::SIZE,
         };
         let is_empty = payload.received.size() <= empty_size && outcome == FetchOutcome::Ok;
@@ -512,6 +539,11 @@ impl Requests {
                     pending.not_before = now.after(RETRY_PAUSE);
                     Advice::None
                 });
+            }
+            // The node is serving other readers, and load alone must not cause a timeout.
+            FetchOutcome::Busy if reply.retry_after_us == IN_LINE_RETRY_US => {
+                pending.deadline = pending.deadline.max(now.after(pending.timeout));
+                return Some(served);
             }
             FetchOutcome::Busy => {
                 let wait = Nanos::from_micros(u64::from(reply.retry_after_us.to_native()));
@@ -621,8 +653,15 @@ impl Requests {
 
     /// Fails the timed-out requests with `reason`, or with `Damaged` if their blocks were reported corrupt.
     /// Overdue attempts of the others are abandoned.
-    pub(super) fn expire(&mut self, now: Nanos, reason: AskError, effects: &mut Effects) {
+    pub(super) fn expire(
+        &mut self,
+        now: Nanos,
+        reason: AskError,
+        rpc: &Rpc,
+        effects: &mut Effects,
+    ) {
         self.list.retain_mut(|pending| {
+            pending.follow_flow(rpc);
             if let Some(overdue) =
                 (pending.current).take_if(|it| it.due.after(REPLY_TIMEOUT) <= now)
                 && let Some(lost_blocks) = &mut pending.lost_blocks

@@ -57,7 +57,8 @@ pub(super) struct Rpc {
     v2: Vec<ConnectionId>,
     /// Those to nodes that speak wire version 5.
     v5: Vec<ConnectionId>,
-    outstanding: IdMap<RequestId, (ConnectionId, Purpose)>,
+    /// Each with the time at which it was sent.
+    outstanding: IdMap<RequestId, (ConnectionId, Purpose, Nanos)>,
     /// How many of them are `Purpose::Append`.
     append_count: usize,
     /// The connections with outstanding requests.
@@ -70,6 +71,16 @@ struct Awaiting {
     /// Since when the connection has not replied.
     since: Nanos,
     request_count: usize,
+    flow: Flow,
+}
+
+/// The fetch replies that have arrived on a connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Flow {
+    /// When the last one arrived.
+    pub(super) heard_at: Nanos,
+    /// When the newest of their requests was sent.
+    pub(super) asked_at: Nanos,
 }
 
 impl Rpc {
@@ -117,7 +128,7 @@ impl Rpc {
     ) -> RequestId {
         let request = RequestId(self.next_request);
         self.next_request += 1;
-        self.outstanding.insert(request, (connection, purpose));
+        self.outstanding.insert(request, (connection, purpose, now));
         self.append_count += usize::from(purpose.is_append());
         match self.position(connection) {
             Some(at) => self.awaiting[at].request_count += 1,
@@ -125,6 +136,7 @@ impl Rpc {
                 connection,
                 since: now,
                 request_count: 1,
+                flow: Flow::default(),
             }),
         }
         request
@@ -154,11 +166,11 @@ impl Rpc {
         &mut self,
         connection: ConnectionId,
         body: &Fetch,
-        isolation: Isolation,
+        (isolation, reader): (Isolation, u16),
         effects: &mut Effects,
     ) {
         self.write(body, PayloadClaim::default());
-        isolation.write(0, &mut self.scratch);
+        isolation.write(reader, &mut self.scratch);
         self.send_written(connection, Vec::new(), effects);
     }
 
@@ -216,6 +228,20 @@ impl Rpc {
         });
     }
 
+    /// Records a fetch reply in the connection's flow. Call it before `take_request`.
+    pub(super) fn on_fetch_reply(&mut self, now: Nanos, request: RequestId) {
+        if let Some(&(connection, Purpose::Request(..), sent_at)) = self.outstanding.get(&request)
+            && let Some(at) = self.position(connection)
+        {
+            let flow = &mut self.awaiting[at].flow;
+            (flow.heard_at, flow.asked_at) = (now, flow.asked_at.max(sent_at));
+        }
+    }
+
+    pub(super) fn flow(&self, connection: ConnectionId) -> Flow {
+        (self.position(connection)).map_or_else(Flow::default, |at| self.awaiting[at].flow)
+    }
+
     /// Removes and returns the request that a reply answers; `None` if it is not outstanding.
     pub(super) fn take_request(
         &mut self,
@@ -224,7 +250,7 @@ impl Rpc {
         request: RequestId,
     ) -> Option<Purpose> {
         let at = self.position(connection)?;
-        let (_, purpose) = match self.outstanding.entry(request) {
+        let (_, purpose, _) = match self.outstanding.entry(request) {
             Entry::Occupied(it) if it.get().0 == connection => it.remove(),
             _ => return None,
         };

@@ -85,8 +85,14 @@ impl Remote {
         request: FetchRequest,
         isolation: Isolation,
     ) {
-        self.client
-            .fetch(now, group, token, request, isolation, &mut self.effects);
+        self.client.fetch(
+            now,
+            group,
+            token,
+            request,
+            (isolation, 0),
+            &mut self.effects,
+        );
     }
 
     pub(crate) fn trim(&mut self, now: Nanos, group: GroupId, before: u64, fence: u64) {

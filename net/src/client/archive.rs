@@ -12,7 +12,7 @@ use ringwood_core::id::GroupId;
 use ringwood_core::limits::FETCH_SIZE_MAX;
 use tokio::time::{Instant, sleep};
 
-use super::{CatalogError, Client, FetchError, ReadMode, ReadRequest};
+use super::{CatalogError, Client, FetchError, ReadRequest};
 
 /// The pause while a leader commits, and while it has no room or is not found.
 const COMMIT_PAUSE: Duration = Duration::from_millis(1);
@@ -42,12 +42,7 @@ impl Client {
                     return Ok(());
                 }
                 if let Some(mut fragments) = Fragments::of(block) {
-                    let mut replies = std::pin::pin!(self.read_fragments(
-                        log,
-                        &fragments,
-                        ReadMode::Committed,
-                        false
-                    ));
+                    let mut replies = std::pin::pin!(self.read_fragments(log, &fragments, request));
                     while let Some(reply) = replies.try_next().await? {
                         object.push(&fragments.check(&reply).map_err(FetchError::BadBlocks)?);
                     }

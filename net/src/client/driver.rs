@@ -150,13 +150,14 @@ impl Driver {
                     group,
                     request,
                     isolation,
+                    reader,
                     fails_fast,
                     borrows,
                     answer,
                 } => {
                     let (now, effects) = (clock::now(), &mut self.effects);
                     self.core
-                        .fetch(now, group, token, request, isolation, effects);
+                        .fetch(now, group, token, request, (isolation, reader), effects);
                     if fails_fast {
                         self.core.fail_fast(group, token);
                     }

@@ -57,7 +57,7 @@ mod transaction;
 mod trim;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -132,6 +132,7 @@ struct Handle {
     manifests: read::Manifests,
     /// The cluster is known to have the feature level for fenced trims.
     fences_trims: AtomicBool,
+    next_reader: AtomicU16,
     shared: Arc<Shared>,
 }
 
@@ -155,6 +156,7 @@ impl Client {
                 joining: <_>::default(),
                 manifests: <_>::default(),
                 fences_trims: <_>::default(),
+                next_reader: <_>::default(),
                 shared,
             }),
             token: 0,

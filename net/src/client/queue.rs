@@ -209,6 +209,7 @@ pub(super) enum Command {
         group: GroupId,
         request: FetchRequest,
         isolation: ringwood_core::client::Isolation,
+        reader: u16,
         fails_fast: bool,
         borrows: bool,
         answer: oneshot::Sender<Result<FetchedBlocks, Failed>>,

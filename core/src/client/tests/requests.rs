@@ -483,3 +483,65 @@ fn a_fetch_is_retried_until_one_replica_is_repaired() {
         assert_eq!(fetched.err(), (!heals).then_some(AskError::Damaged));
     }
 }
+
+#[test]
+fn a_fetch_that_waits_in_line_is_resent_at_once_and_does_not_time_out() {
+    let (mut harness, a) = Harness::led();
+    harness.fetch(ms(0), ReadMode::Committed);
+    for _ in 0..20 {
+        let (_, fetch) = harness.take_fetch();
+        harness.pass(ms(750));
+        let in_line = FetchReply {
+            retry_after_us: v2::fetch::IN_LINE_RETRY_US,
+            ..fetch_reply(fetch.request, FetchOutcome::Busy, 1, 1)
+        };
+        harness.reply(a, &in_line);
+    }
+    assert!(harness.fetched.is_empty() && harness.sent.len() == 1);
+}
+
+impl Harness {
+    /// Submits a fetch that does not wait, and returns the reply to it.
+    fn ask(&mut self, token: u64) -> FetchReply {
+        let request = FetchRequest {
+            from: Offset(token),
+            size_max: 1 << 20,
+            wait: ms(0),
+            mode: ReadMode::Committed,
+        };
+        self.input(Input::Fetch {
+            group: GROUP,
+            token,
+            request,
+        });
+        let Some((_, Sent::Fetch(fetch))) = self.sent.pop_back() else {
+            panic!("no fetch was sent");
+        };
+        fetch_reply(fetch.request, FetchOutcome::Ok, 1, 1)
+    }
+}
+
+#[test]
+fn a_fetch_waits_while_the_replies_ahead_of_its_own_arrive() {
+    let (mut harness, a) = Harness::led();
+    for reply in Vec::from_iter((0..100).map(|token| harness.ask(token))) {
+        harness.reply(a, &reply);
+        harness.pass(ms(200));
+        assert!(harness.sent.is_empty(), "nothing is resent");
+        assert!(harness.dials.is_empty(), "no other leader is sought");
+    }
+    assert_eq!(harness.fetched.iter().flatten().count(), 100);
+}
+
+#[test]
+fn a_fetch_times_out_if_only_much_later_ones_are_answered() {
+    let (mut harness, a) = Harness::led();
+    harness.ask(0);
+    for token in 1..700 {
+        let reply = harness.ask(token);
+        harness.reply(a, &reply);
+        harness.pass(ms(10));
+    }
+    let errors = harness.fetched.iter().filter_map(|it| it.as_ref().err());
+    assert_eq!(Vec::from_iter(errors), [&AskError::TimedOut]);
+}

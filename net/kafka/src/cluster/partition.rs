@@ -133,6 +133,7 @@ pub(crate) fn request(from: u64, size_max: usize, isolation: Isolation) -> ReadR
         isolation,
         fails_fast: true,
         borrows: true,
+        reader: 0,
     }
 }
 

@@ -33,7 +33,7 @@ impl Client {
                 false => self.shared().calls.timeout,
             };
             let mut search = AbortSearch::new(page.log, &outline, &stability);
-            Box::pin(self.find_aborts(page.log, &mut search, wait)).await?;
+            Box::pin(self.find_aborts(page.log, request.reader, &mut search, wait)).await?;
             page.aborted = search.finish();
             page.hidden = outline.hidden(&page.aborted);
         }
@@ -44,6 +44,7 @@ impl Client {
     async fn find_aborts(
         &self,
         log: GroupId,
+        reader: u16,
         search: &mut AbortSearch,
         wait: Duration,
     ) -> Result<(), FetchError> {
@@ -56,6 +57,7 @@ impl Client {
             for mode in [ReadMode::Committed, ReadMode::Linearizable] {
                 let request = ReadRequest {
                     mode,
+                    reader,
                     ..ReadRequest::new(offset, size_max)
                 };
                 let outline = match self.read_within(log, request, wait).await {

@@ -36,9 +36,14 @@ impl Client {
     pub async fn complete(&self, mut page: Page) -> Result<Page, FetchError> {
         while let Some(fragments) = page.fragments() {
             // A task frees its permits also if the caller stops polling.
-            let (client, log, mode) = (self.clone(), page.log, page.mode);
-            let fails_fast = page.origin.as_ref().is_some_and(|it| it.1.fails_fast);
-            let join = async move { client.join(log, fragments, mode, fails_fast).await };
+            let (client, log) = (self.clone(), page.log);
+            let stub = ReadRequest {
+                mode: page.mode,
+                reader: page.reader,
+                fails_fast: page.origin.as_ref().is_some_and(|it| it.1.fails_fast),
+                ..ReadRequest::new(page.from, 0)
+            };
+            let join = async move { client.join(log, fragments, stub).await };
             let joined = self.shared().calls.in_task(join).await;
             match (joined.ok_or(FetchError::Closed)?, page.origin.take()) {
                 // Compaction may have moved the record to the kept log meanwhile.
@@ -55,12 +60,11 @@ impl Client {
         &self,
         log: GroupId,
         mut fragments: Fragments,
-        mode: ReadMode,
-        fails_fast: bool,
+        stub: ReadRequest,
     ) -> Result<Bytes, FetchError> {
         let size = fragments.body_size();
         let _permits = self.handle.joining.0.acquire_many(size as u32).await;
-        let mut replies = std::pin::pin!(self.read_fragments(log, &fragments, mode, fails_fast));
+        let mut replies = std::pin::pin!(self.read_fragments(log, &fragments, stub));
         let mut body = Vec::with_capacity(size);
         while let Some(reply) = replies.try_next().await? {
             let block = fragments.check(&reply).map_err(FetchError::BadBlocks)?;
@@ -69,13 +73,12 @@ impl Client {
         Ok(body.into())
     }
 
-    /// The replies for [`Fragments::check`], in order. `mode` is that of the read that found the stub.
+    /// The replies for [`Fragments::check`], in order. `stub` is the read that found the stub.
     pub(in crate::client) fn read_fragments(
         &self,
         log: GroupId,
         fragments: &Fragments,
-        mode: ReadMode,
-        fails_fast: bool,
+        stub: ReadRequest,
     ) -> impl Stream<Item = Result<FetchedBlocks, FetchError>> + Send + use<> {
         let (client, end) = (self.clone(), fragments.end.0);
         // A replica that lacks the fragments of an untrimmed record must not make its reader skip it.
@@ -87,14 +90,15 @@ impl Client {
             let client = client.clone();
             async move {
                 let mut request = ReadRequest::new(index, FETCH_SIZE_MAX);
-                (request.isolation, request.fails_fast) = (Isolation::Fragment, fails_fast);
-                let wait = if fails_fast {
+                (request.isolation, request.fails_fast) = (Isolation::Fragment, stub.fails_fast);
+                request.reader = stub.reader;
+                let wait = if stub.fails_fast {
                     ARCHIVE_WAIT
                 } else {
                     Duration::ZERO
                 };
-                request.mode = match mode {
-                    ReadMode::AnyReplica => mode,
+                request.mode = match stub.mode {
+                    ReadMode::AnyReplica => stub.mode,
                     _ => ReadMode::Committed,
                 };
                 match await_archive(wait, || client.fetch_blocks(log, request)).await {

@@ -24,6 +24,8 @@ pub(crate) struct Compacted {
     kept_end: Mutex<Option<u64>>,
     /// See [`ReadRequest::borrows`]. It applies to the kept log, so no manifest may be loaded with it.
     pub(super) borrows: bool,
+    /// See [`ReadRequest::reader`].
+    pub(super) reader: u16,
 }
 
 /// Why a request to either log failed.
@@ -48,6 +50,7 @@ impl Client {
             kept_name,
             kept_end: Mutex::default(),
             borrows: false,
+            reader: 0,
         })
     }
 }
@@ -171,6 +174,7 @@ impl Logs for Compacted {
     async fn read_kept(&self, from: u64, size: u32) -> Outcome<Vec<Append>> {
         let request = ReadRequest {
             borrows: self.borrows,
+            reader: self.reader,
             ..ReadRequest::new(from, size)
         };
         let page = self

@@ -31,6 +31,7 @@ pub struct Cursor {
     log: String,
     /// Fixed once known: a log that is deleted and created again is another log.
     id: Option<GroupId>,
+    reader: u16,
     pub(super) isolation: Isolation,
     pub(in crate::client) mode: ReadMode,
     pub(super) range: Range,
@@ -69,6 +70,7 @@ impl Client {
             client: self.clone(),
             log: log.to_owned(),
             id: self.group(log),
+            reader: self.new_reader(),
             isolation,
             mode: ReadMode::Committed,
             range: Range::empty(from),
@@ -268,6 +270,7 @@ impl Cursor {
         let records = |wait| ReadRequest {
             fails_fast: false,
             borrows: false,
+            reader: self.reader,
             from: self.from,
             size_max: FETCH_SIZE_MAX,
             wait,
@@ -275,7 +278,10 @@ impl Cursor {
             isolation: self.isolation,
         };
         let read = |wait| PendingPage::new(client.read_page(&self.log, id, records(wait)));
-        let check = |request| PendingPage::new(client.read_stored(id, request));
+        let check = |request| {
+            let reader = self.reader;
+            PendingPage::new(client.read_stored(id, ReadRequest { reader, ..request }))
+        };
         self.pending = Some(match self.step {
             Step::Start => read(Duration::ZERO),
             Step::Follow => read(WAIT),

@@ -22,7 +22,8 @@ const WAIT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct FetchSet {
     client: Client,
-    size_max: u32,
+    /// What all its requests have in common. The set is one reader, however many logs it has.
+    request: ReadRequest,
     logs: BTreeMap<String, Position>,
 }
 
@@ -39,7 +40,12 @@ impl Client {
     pub fn fetch_set(&self, size_max: u32) -> FetchSet {
         FetchSet {
             client: self.clone(),
-            size_max,
+            request: ReadRequest {
+                wait: WAIT,
+                mode: ReadMode::Committed,
+                reader: self.new_reader(),
+                ..ReadRequest::new(0, size_max)
+            },
             logs: BTreeMap::new(),
         }
     }
@@ -80,8 +86,7 @@ impl FetchSet {
         let any = poll_fn(|cx| {
             let mut results = Vec::new();
             self.logs.retain(|log, position| {
-                let Poll::Ready(result) = position.poll(&self.client, log, self.size_max, cx)
-                else {
+                let Poll::Ready(result) = position.poll(&self.client, log, self.request, cx) else {
                     return true;
                 };
                 let stays = result.as_ref().err().is_none_or(FetchError::is_retryable);
@@ -106,16 +111,12 @@ impl Position {
         &mut self,
         client: &Client,
         log: &str,
-        size_max: u32,
+        mut request: ReadRequest,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Messages, FetchError>> {
         let id = self.group.ok_or(FetchError::UnknownLog)?;
         loop {
-            let request = ReadRequest {
-                wait: WAIT,
-                mode: ReadMode::Committed,
-                ..ReadRequest::new(self.from, size_max)
-            };
+            request.from = self.from;
             let ask = || {
                 let (read, client) = (client.read_confirmed(log, id, request), client.clone());
                 PendingPage::new(async move { client.complete(read.await?).await })

@@ -97,7 +97,7 @@ impl Client {
                 Either::Right(read) => main = Some(read),
                 Either::Left((bounds, cached)) => {
                     if let Some(mut logs) = client.compacted(&log, id) {
-                        logs.borrows = request.borrows;
+                        (logs.borrows, logs.reader) = (request.borrows, request.reader);
                         kept = Box::pin(logs.read_cached(cached, bounds, request)).await?;
                     }
                 }

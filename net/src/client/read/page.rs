@@ -3,6 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -60,6 +61,8 @@ pub struct ReadRequest {
     /// Whether the page may refer to the cache of a node in this process. The caller must then drop it soon, or once
     /// [that memory is wanted](crate::memory::wanted_back).
     pub borrows: bool,
+    /// A number from [`Client::new_reader`], or 0. A node gives each reader of a connection an equal share.
+    pub reader: u16,
 }
 
 impl ReadRequest {
@@ -74,6 +77,7 @@ impl ReadRequest {
             isolation: Isolation::None,
             fails_fast: false,
             borrows: false,
+            reader: 0,
         }
     }
 }
@@ -89,6 +93,7 @@ pub struct Page {
     pub aborted: Vec<Marker>,
     pub(super) log: GroupId,
     pub(super) mode: ReadMode,
+    pub(super) reader: u16,
     /// If fragments are missing: the log's name, and the request to repeat if they are trimmed meanwhile.
     pub(super) origin: Option<Box<(String, ReadRequest)>>,
     /// The requested offset, or a later one if compaction has left no record between the two.
@@ -163,6 +168,16 @@ impl Decode for Record {
 }
 
 impl Client {
+    /// A number for [`ReadRequest::reader`], which is never 0. The numbers repeat after 65,535 readers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new_reader(&self) -> u16 {
+        match self.handle.next_reader.fetch_add(1, Ordering::Relaxed) {
+            0 => self.new_reader(),
+            reader => reader,
+        }
+    }
+
     /// Sends a request at once.
     pub(super) fn fetch_blocks(
         &self,
@@ -180,6 +195,7 @@ impl Client {
                 mode: request.mode,
             },
             isolation: request.isolation,
+            reader: request.reader,
             fails_fast: request.fails_fast,
             borrows: request.borrows,
             answer,
@@ -209,6 +225,7 @@ impl Client {
             Ok(Page {
                 stability,
                 mode: request.mode,
+                reader: request.reader,
                 reply: Some(reply),
                 ..Page::empty(log, request.from, bounds)
             })
@@ -247,6 +264,7 @@ impl Page {
             aborted: Vec::new(),
             log,
             mode: ReadMode::Committed,
+            reader: 0,
             origin: None,
             from,
             stability: None,
