@@ -29,6 +29,8 @@ pub mod frame;
 pub mod gossip;
 #[doc(hidden)]
 pub mod lease;
+#[doc(hidden)]
+pub mod line;
 #[cfg_attr(not(api_check), doc(hidden))]
 pub mod log;
 #[doc(hidden)]

@@ -162,7 +162,7 @@ pub const READ_PENDING_MAX: usize = 4096;
 pub const FETCH_SIZE_MAX: u32 = 1 << 20;
 
 /// Bytes of blocks sent to readers in one turn. This bounds what a shard queues before any reader can drain
-/// it. Later fetches are told to retry.
+/// it. Later fetches wait in line.
 pub const FETCH_TURN_SIZE_MAX: usize = 16 << 20;
 
 /// Fetches that wait at the end of one log.

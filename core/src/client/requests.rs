@@ -25,7 +25,7 @@ use crate::frame::code::{
 use crate::frame::payload::Payload;
 use crate::frame::v2::LEASE_READ_MODE;
 use crate::frame::v2::append::MODE_ATTRIBUTES;
-use crate::frame::v2::fetch::{IN_LINE_RETRY_US, Isolation, UNAVAILABLE_RETRY_US};
+use crate::frame::v2::fetch::{IN_LINE_RETRY_US, Isolation, STRICT, UNAVAILABLE_RETRY_US};
 use crate::frame::v2::trim::STALE_TOKEN;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Offset};
 use crate::log::transactions::Stability;
@@ -382,13 +382,15 @@ impl Requests {
             let group = group.0;
             let mut due = now;
             match pending.kind {
-                RequestKind::Fetch(fetch, isolation, reader) => {
+                RequestKind::Fetch(fetch, isolation, mut reader) => {
                     let mut wait = pending.wait_until.since(now).min(WAIT_MAX);
                     let mut mode = fetch.mode;
                     let uses_leases = rpc.uses_leases;
                     if pending.lost_blocks.is_some() {
                         // A replica that lacks the blocks should reply at once.
                         (wait, mode) = (Nanos(0), ReadMode::AnyReplica);
+                        // An empty reply then means that it lacks them.
+                        reader &= !STRICT;
                     }
                     due = now.after(wait);
                     let body = Fetch {

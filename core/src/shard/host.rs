@@ -13,7 +13,7 @@ use super::{
 use crate::archive::{Import, ImportError, Imported, Offer};
 use crate::clocks::Clocks;
 use crate::frame::code::RefusedReason;
-use crate::frame::{Lane, v2};
+use crate::frame::{Gate, Lane, v2};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
 use crate::log::block::expand::Expansion;
 use crate::log::segment::span::Usage;
@@ -32,6 +32,9 @@ pub enum Event<'a> {
     LoadSkipped(LoadId),
     /// Answers [`Request::AllocateSlab`].
     Slab(Slab),
+    /// The bytes of further fetch replies that fit in a connection's queue or, without a connection, in the node's
+    /// memory. A shard that is never told limits only each turn's replies.
+    ReplyRoom(Option<ConnectionId>, usize),
     /// A peer has refused a link, with this code and text. The host has closed the link.
     LinkRefused(NodeId, Lane, Option<RefusedReason>, &'a str),
     /// A topology that the node has stored durably.
@@ -103,6 +106,7 @@ impl Shard {
             | Event::SharedUsage(_)
             | Event::Expanded(..)
             | Event::ArchiveAlarms(_) => Need::ShortTurn,
+            Event::ReplyRoom(..) if !self.requests.has_fetches_in_line() => Need::ShortTurn,
             _ => Need::Visit,
         };
         self.enter_for(need, now, effects, |shard| shard.on_event(event));
@@ -155,6 +159,13 @@ impl Shard {
             }
             Event::ReadCacheSize(size) => self.replicas.journal.cache.set_limit(size),
             Event::Slab(slab) => self.replicas.journal.cache.add_slab(slab),
+            Event::ReplyRoom(Some(it), _) if self.gate(it) != Some(Gate::Lane(Lane::Client)) => {}
+            Event::ReplyRoom(connection, room) => {
+                self.requests.set_reply_room(connection, room);
+                if room > 0 && self.requests.has_fetches_in_line() {
+                    self.cx.deadline = self.cx.now;
+                }
+            }
             Event::LoadSkipped(load) => self.reader().on_load_skipped(load),
             Event::SpansRead(reads, parts) => {
                 self.cx.counters.read_disk_requests += reads.len() as u64;

@@ -109,6 +109,7 @@ impl Shard {
             self.replication().send_heartbeats();
         }
         self.seal_and_send();
+        self.requests().serve_line();
         self.reader().end_turn();
         self.route_events();
         self.finish_turn();
@@ -270,6 +271,7 @@ impl Shard {
             self.reader().read_ahead_deadline(),
             self.storage.deadline(),
             self.requests.deadline(),
+            self.requests.line_deadline(),
             self.gathers_until,
             self.transfer.deadline(),
             self.repair.deadline(),

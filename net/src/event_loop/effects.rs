@@ -3,7 +3,7 @@
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::id::{ConnectionId, Nanos};
 use ringwood_core::limits::SECTOR_SIZE;
-use ringwood_core::shard::Effect;
+use ringwood_core::shard::{Effect, Event};
 
 use super::reads::Read;
 use super::{EventLoop, Job, Write};
@@ -37,7 +37,16 @@ impl EventLoop {
         self.connections.regulate(now, &self.router, &mut self.ring);
         self.send_replies(now);
         self.send_to_peers(now);
+        if let Some(room) = self.connections.take_shard_room() {
+            self.tell(now, Event::ReplyRoom(None, room));
+        }
         Ok(())
+    }
+
+    pub(super) fn report_room(&mut self, now: Nanos, id: ConnectionId) {
+        if let Some(room) = self.connections.take_room(id) {
+            self.tell(now, Event::ReplyRoom(Some(id), room));
+        }
     }
 
     fn perform_one(&mut self, now: Nanos, effect: Effect) -> Result<(), NodeFailure> {
@@ -57,10 +66,12 @@ impl EventLoop {
                     false => self.screen(now, connection, frame, or_busy),
                 };
                 let Some(frame) = frame else { return Ok(()) };
-                let shard = &mut self.shard;
+                let (shard, has_records) = (&mut self.shard, or_busy.is_some());
                 let or_busy = or_busy.map(|busy| move || shard.frame_of(&busy));
                 if self.connections.answer(now, connection, frame, or_busy) {
                     self.on_slow_reader(now, connection);
+                } else if has_records {
+                    self.report_room(now, connection);
                 }
             }
             Effect::Close(connection) => {

@@ -193,6 +193,8 @@ impl EventLoop {
         let is_over = !has_succeeded || self.connections.on_sent(id);
         if is_over {
             self.end_connection(now, id);
+        } else {
+            self.report_room(now, id);
         }
         is_over || self.connections.has_ready()
     }

@@ -27,8 +27,11 @@ use crate::security::acceptor::Handover;
 use budget::{Account, SMALL_SIZE};
 pub(crate) use budget::{Budget, CLIENT_MEMORY_DEFAULT, CLIENT_MEMORY_MIN};
 
-/// A pipe may queue the replies to all the reads that a Kafka listener has in flight.
+/// A pipe carries the reads of all the consumers of a Kafka listener's thread.
 const PIPE_QUEUE_SIZE_MAX: usize = 4 * CONNECTION_QUEUE_SIZE_MAX;
+
+/// The shard is told a queue's size in these steps, so that small replies cause no reports.
+const ROOM_STEP: usize = 256 << 10;
 
 /// The reply to a browser or metrics scraper that connects to the wrong port.
 const HTTP_REPLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
@@ -74,6 +77,8 @@ pub(crate) struct Connection {
     /// When its hello arrived.
     pub(crate) greeted_at: Nanos,
     pub(crate) account: Account,
+    /// The room for fetch replies that the shard knows of.
+    room: usize,
 }
 
 /// All accepted connections of a shard.
@@ -154,6 +159,7 @@ impl Connections {
             version: 0,
             greeted_at: Nanos(0),
             account: Account::default(),
+            room: CONNECTION_QUEUE_SIZE_MAX / 2,
         };
         self.list.insert(id, connection);
         self.handshaking.insert(id);
@@ -253,14 +259,11 @@ impl Connections {
         if connection.outbox.is_empty() {
             self.ready.push(id);
         }
-        // A burst of requests gets `Busy`, but does not make the client a slow reader.
-        let queued = connection.outbox.size();
-        let size_max =
-            (connection.carrier.pipe()).map_or(CONNECTION_QUEUE_SIZE_MAX, |_| PIPE_QUEUE_SIZE_MAX);
+        // A shard builds only replies that fit, unless another shard has their connection.
+        let (queued, size_max) = (connection.outbox.size(), connection.queue_size_max());
         let is_queue_full = queued > 0 && queued + frame.size() > size_max;
-        let quarters = if queued > SMALL_SIZE { 2 } else { 4 };
         let is_over_budget =
-            queued + frame.size() > SMALL_SIZE && !self.budget.fits(frame.size(), quarters);
+            queued + frame.size() > SMALL_SIZE && !self.budget.fits(frame.size(), 4);
         // Large replies that cannot be put off, such as statuses, must not pile up either.
         let is_piling_up =
             or_busy.is_none() && queued.min(frame.size()) > SMALL_SIZE && !self.budget.fits(0, 4);
@@ -276,6 +279,18 @@ impl Connections {
             || is_queue_full && (is_stuck || outbox.size() > size_max + FRAME_SIZE_MAX);
         // Report only once, so that queueing the refusal does not trigger another.
         is_slow && !std::mem::replace(&mut connection.is_slow, is_slow)
+    }
+
+    /// The room for further fetch replies to a client, if it has changed. While memory is tight, a client
+    /// has one reply at a time.
+    pub(crate) fn take_room(&mut self, id: ConnectionId) -> Option<usize> {
+        let it = self.list.get_mut(&id)?;
+        let queued = it.outbox.size();
+        let room = match self.budget.is_tight() {
+            true => usize::from(queued <= SMALL_SIZE),
+            false => (it.queue_size_max() / 2).saturating_sub(queued - queued % ROOM_STEP),
+        };
+        (std::mem::replace(&mut it.room, room) != room).then_some(room)
     }
 
     /// Stops receiving and starts draining. Returns true if nothing is left to send.
@@ -435,6 +450,10 @@ impl Connection {
     /// Whether the connection is only draining its output.
     pub(crate) fn is_closing(&self) -> bool {
         self.timeouts.phase() == Phase::Closing
+    }
+
+    fn queue_size_max(&self) -> usize {
+        (self.carrier.pipe()).map_or(CONNECTION_QUEUE_SIZE_MAX, |_| PIPE_QUEUE_SIZE_MAX)
     }
 
     pub(crate) fn into_handover(self) -> Handover {

@@ -19,7 +19,7 @@ use ringwood_core::shard::directory_tag;
 use ringwood_net::config::Identity;
 use ringwood_net::{Cluster, ClusterOptions, Node, init};
 use ringwood_testing::wire::{Answer, Wire, hello};
-use ringwood_testing::{embed, eventually, layout, skip_journal_fill, tempdir, wait_for};
+use ringwood_testing::{embed, eventually, layout, runtime, skip_journal_fill, tempdir, wait_for};
 
 /// What follows a peer's hello. The zeros skip the checks of the directory and the founding logs.
 fn expect(node: u64) -> v2::Message {
@@ -419,9 +419,9 @@ fn a_stopping_node_gives_clients_definite_outcomes() {
 }
 
 #[test]
-fn a_slow_reader_is_disconnected_with_a_reason() {
+fn no_reply_is_built_for_a_reader_that_has_no_room() {
     let dir = tempdir();
-    let (_cluster, endpoint) = one_node(&dir);
+    let (cluster, endpoint) = one_node(&dir);
     let mut wires = [Wire::greet(&endpoint)];
     leader_of(&mut wires);
     let [mut wire] = wires;
@@ -429,31 +429,20 @@ fn a_slow_reader_is_disconnected_with_a_reason() {
     wire.append(1, 3, 0, &[&record]);
     assert!(matches!(wire.receive(), Answer::Append(reply) if reply.outcome == 1));
     let mut slow_reader = Wire::greet(&endpoint);
-    for _ in 0..30 {
-        slow_reader.fetch(1, 0, ReadMode::Committed);
-        // One fetch per turn: a busy node would answer most of a batch with `busy`, and queue little.
-        wire.try_status().expect("other clients are served");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    // A client that requests too much at once gets `busy`. One that then reads nothing is
-    // disconnected.
-    std::thread::sleep(Duration::from_nanos(READER_PATIENCE.0) + Duration::from_millis(500));
-    slow_reader.fetch(1, 0, ReadMode::Committed);
-    // Two round trips ensure that the node has handled that fetch. Until then, a read by the slow
-    // client would count as progress, and it would stay connected.
-    for _ in 0..2 {
-        wire.try_status().expect("other clients are served");
-    }
-    let mut reply_count = 0;
-    let refused = loop {
-        match slow_reader.receive() {
-            Answer::Fetch(reply, _) if reply.outcome == FetchOutcome::Busy.code() => {}
-            Answer::Fetch(..) => reply_count += 1,
-            Answer::Refused(refused) => break refused,
-            other => panic!("{other:?}"),
-        }
+    (0..30).for_each(|_| slow_reader.fetch(1, 0, ReadMode::Committed));
+    std::thread::sleep(Duration::from_nanos(READER_PATIENCE.0));
+    wire.fetch(1, 0, ReadMode::Committed);
+    assert!(matches!(wire.receive(), Answer::Fetch(reply, _) if reply.outcome == 1));
+    let is_served = |_: &u8| match slow_reader.receive() {
+        Answer::Fetch(reply, _) => reply.outcome != FetchOutcome::Busy.code(),
+        other => panic!("{other:?}"),
     };
-    assert_eq!(refused.reason, RefusedReason::SlowReader.code());
-    assert!(reply_count < 30, "the node queued every reply");
-    assert!(matches!(slow_reader.receive(), Answer::Closed));
+    let served_count = (0..30).filter(is_served).count() as u64;
+    let observer = cluster.nodes()[0].as_ref().unwrap().observer();
+    let node = runtime().block_on(observer.observe()).unwrap();
+    let built_count = node.shards[0].state.counters.read_bytes >> 20;
+    assert!(
+        served_count < 30 && built_count == served_count + 1,
+        "{served_count} of {built_count}"
+    );
 }

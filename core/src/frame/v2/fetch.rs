@@ -17,6 +17,9 @@ pub(crate) const UNAVAILABLE_RETRY_US: u32 = 10_001;
 /// The delay in a `busy` reply whose fetch has waited in line. The node is serving others, and keeps the reader's place.
 pub(crate) const IN_LINE_RETRY_US: u32 = 1;
 
+/// A bit of the reader's field. Such a fetch gets no blocks if the first exceeds its `size_max`.
+pub const STRICT: u16 = 1 << 15;
+
 codes! {
     /// How a fetch treats transactions.
     Isolation(u8) {
@@ -35,7 +38,7 @@ codes! {
 
 impl Isolation {
     /// Adds it and the reader to the header and body of a `Fetch` frame.
-    pub(crate) fn write(self, reader: u16, head: &mut [u8]) {
+    pub fn write(self, reader: u16, head: &mut [u8]) {
         if self == Self::None && reader == 0 {
             return;
         }
@@ -55,7 +58,9 @@ impl Isolation {
     }
 }
 
-/// Which of its connection's readers has sent a `Fetch` frame. Each reader gets an equal share of the node.
-pub(crate) fn reader_of(frame: &Frame<'_>) -> u16 {
-    u16::from_le_bytes([frame.body[READER_AT], frame.body[READER_AT + 1]])
+/// Which of its connection's readers has sent a `Fetch` frame, and whether the fetch is [strict](STRICT). Each reader
+/// gets an equal share of the node.
+pub(crate) fn reader_of(frame: &Frame<'_>) -> (u16, bool) {
+    let field = u16::from_le_bytes([frame.body[READER_AT], frame.body[READER_AT + 1]]);
+    (field & !STRICT, field & STRICT != 0)
 }

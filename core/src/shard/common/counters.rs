@@ -31,6 +31,10 @@ pub struct Counters {
     pub read_disk_requests: u64,
     /// Bytes copied in memory for readers.
     pub read_copied_bytes: u64,
+    /// Fetches that have waited in line.
+    pub read_waits: u64,
+    /// Those among them that waited so long that their clients had to ask again.
+    pub read_retries: u64,
     /// Durable journal writes.
     pub journal_writes: u64,
     /// Their size.

@@ -95,6 +95,7 @@ impl Reader<'_> {
             self.read_ahead(slot, reply.end, self.cx.shape.read_ahead_size());
         }
         match read {
+            _ if !fetch.0.takes(reply.size) => {}
             Some(_) => self.cx.counters.read_miss_bytes += reply.size as u64,
             None => self.cx.counters.read_hit_bytes += reply.size as u64,
         }
@@ -105,6 +106,12 @@ impl Reader<'_> {
         self.index_written(slot);
         let log = self.replicas.groups[slot].id();
         self.replicas.journal.cache.extend(log, reply);
+    }
+
+    pub(crate) fn has_cached(&mut self, slot: Slot, offset: Offset) -> bool {
+        self.index_written(slot);
+        let log = self.replicas.groups[slot].id();
+        self.replicas.journal.cache.end_after(log, offset).is_some()
     }
 
     fn wait_for_disk(&mut self, slot: Slot, fetch: Fetch) {
@@ -139,12 +146,10 @@ impl Reader<'_> {
                         && self.needs_segment(slot, from)
                         && group.segments().point_of_offset(from) == Some(*start)
                 });
-        if is_behind_damage
-            || from < group.trims().start()
-            || (self.replicas.journal.cache.end_after(group.id(), from)).is_some()
-        {
+        if is_behind_damage || from < group.trims().start() || self.has_cached(slot, from) {
             return self.finish_fill(slot, from, ReadResult::Absent);
         }
+        let group = &self.replicas.groups[slot];
         let mut job = Job::fill(&self.cx.shape, from, group.raft().commit());
         let step = job.start(group, &self.replicas.journal);
         if let Step::Read(wanted) = &step

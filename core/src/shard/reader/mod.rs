@@ -28,7 +28,7 @@ use bytes::Bytes;
 
 use super::common::{Context, Slot};
 use super::replicas::ReplicasState;
-use super::{LoadId, Request};
+use super::{LoadId, Request, Shape};
 use crate::InlineVec;
 use crate::id::Offset;
 use crate::limits::LOAD_COUNT_MAX;
@@ -44,6 +44,15 @@ pub(super) enum ReadEvent {
     Bytes(RawPurpose, Bytes),
     /// The blocks for a fetch; `None` if they are trimmed or corrupt.
     Fetched(FetchRequest, Option<InlineVec<Bytes>>),
+}
+
+/// The disk reads of fetches.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DiskLoad {
+    /// The expected bytes of the replies that wait for them.
+    pub(super) size: usize,
+    /// Further ones must wait, so that peers and segment writes keep their share.
+    pub(super) is_full: bool,
 }
 
 #[derive(Debug, Default)]
@@ -87,9 +96,16 @@ impl ReaderState {
         self.fills.damaged.remove(&slot);
     }
 
-    /// Whether client reads must wait, so that peers and segment writes keep their share.
+    pub(super) fn load(&self, shape: &Shape) -> DiskLoad {
+        DiskLoad {
+            size: self.fills.waiting_count * shape.segment_read_size,
+            is_full: self.in_flight.len().max(self.fills.waiting_count) >= LOAD_COUNT_MAX / 4 * 3,
+        }
+    }
+
+    /// Whether queries for blocks must wait too.
     pub(super) fn is_busy(&self) -> bool {
-        self.in_flight.len().max(self.fills.waiting_count) >= LOAD_COUNT_MAX
+        self.in_flight.len() >= LOAD_COUNT_MAX
     }
 
     /// `replica_count` is the number of replicas, on all nodes, of this shard's logs.

@@ -53,6 +53,16 @@ pub(crate) struct FetchRequest {
     pub(crate) reads_attributes: bool,
     pub(crate) isolation: Isolation,
     pub(crate) reads_batches: bool,
+    /// Which of the connection's readers asks.
+    pub(crate) reader: u16,
+    /// It takes no first block above `size_max`.
+    pub(crate) is_strict: bool,
+}
+
+impl FetchRequest {
+    pub(crate) fn takes(&self, size: usize) -> bool {
+        !self.is_strict || size <= self.size_max as usize
+    }
 }
 
 /// A peer's checksum of a block, its query for ours, or both.

@@ -78,7 +78,6 @@ impl Requests<'_> {
                 FetchOutcome::NotLeader
             }
             ColdResult::Unavailable => return self.reply_unavailable(slot, request),
-            ColdResult::Blocks(_) if self.is_read_budget_spent() => FetchOutcome::Busy,
             ColdResult::Blocks(it) if !it.is_empty() => {
                 return self.reply_blocks(slot, request, InlineVec::from_iter([it]));
             }
@@ -104,6 +103,7 @@ impl Requests<'_> {
 
     /// The retry time tells the client that no other replica can do better.
     fn reply_for_archive(&mut self, slot: Slot, request: &FetchRequest, outcome: FetchOutcome) {
+        self.requests.admission.on_reply(request, 0);
         let reply = FetchReply {
             retry_after_us: UNAVAILABLE_RETRY_US,
             ..self.fetch_reply(slot, request, outcome)

@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::admission::Verdict;
 use super::fragments::cut_at_large;
 use super::{RETRY_AFTER_US, Requests};
 use crate::InlineVec;
@@ -10,10 +11,11 @@ use crate::frame::Frame;
 use crate::frame::client::{ArchivedFetch, FetchReply};
 use crate::frame::code::{FetchOutcome, ReadMode};
 use crate::frame::v2::append::MODE_ATTRIBUTES;
-use crate::frame::v2::fetch::Isolation;
+use crate::frame::v2::fetch::{IN_LINE_RETRY_US, Isolation, reader_of};
 use crate::frame::v2::{LEASE_READ_MODE, VERSION_3};
 use crate::id::{ConnectionId, Index, Nanos, Offset, RequestId};
-use crate::limits::{FETCH_SIZE_MAX, FETCH_TURN_SIZE_MAX, FETCH_WAITING_MAX, READ_PENDING_MAX};
+use crate::limits::{FETCH_SIZE_MAX, FETCH_WAITING_MAX, READ_PENDING_MAX};
+use crate::line::Claim;
 use crate::log::block::expand::Expansion;
 use crate::log::transactions::Stability;
 use crate::shard::common::{Encoder, Slot, trusted_blocks};
@@ -46,6 +48,9 @@ impl DeferredReply {
         }
     }
 }
+
+/// A replay's first block may exceed its limit, so it claims at least this.
+const REPLAY_SIZE_MIN: usize = 128 << 10;
 
 /// A fetch of this offset lists the open transactions.
 const LIST_OPEN: Offset = Offset(u64::MAX);
@@ -85,8 +90,11 @@ impl Requests<'_> {
     ) {
         let now = self.cx.now;
         let wait = Nanos::from_micros(u64::from(body.wait_us.to_native()));
+        let (reader, is_strict) = reader_of(frame);
         let request = FetchRequest {
             connection,
+            reader,
+            is_strict,
             request: RequestId(body.request.to_native()),
             from: Offset(body.from.to_native()),
             size_max: body.size_max.to_native().min(FETCH_SIZE_MAX),
@@ -153,9 +161,74 @@ impl Requests<'_> {
         }
     }
 
-    /// Answers or parks a fetch that needs no further confirmation.
+    /// Takes a fetch that needs no further confirmation. If there are records for it, it waits for its turn.
     fn serve_fetch(&mut self, slot: Slot, request: FetchRequest) {
-        let is_busy = self.is_read_budget_spent();
+        let group = &self.replicas.groups[slot];
+        let is_fragment = request.isolation == Isolation::Fragment;
+        let has_records = (group.start()..readable_end(group, &request)).contains(&request.from);
+        if !(is_fragment || has_records && request.takes(1)) {
+            return self.answer_fetch(slot, request);
+        }
+        let (tail, log) = (group.tail(), group.id());
+        let first = tail.index_of_offset(request.from).filter(|_| !is_fragment);
+        let rest = first.map(|it| tail.size_between(Index(it.0 - 1), group.raft().commit()));
+        let rest = rest.filter(|it| *it <= 2 * u64::from(FETCH_SIZE_MAX));
+        let rest = rest.filter(|_| self.reader().has_cached(slot, request.from));
+        let size_max = (request.size_max as usize).max(REPLAY_SIZE_MIN);
+        let claim = Claim {
+            reader: (request.connection, request.reader),
+            size: rest.map_or(size_max, |it| size_max.min(it as usize)),
+            is_at_end: rest.is_some(),
+        };
+        let (now, disk) = (self.cx.now, self.reader.load(&self.cx.shape));
+        match (self.requests.admission).enter(now, claim, (log, request), disk) {
+            Verdict::Serve => self.answer_fetch(slot, request),
+            Verdict::Refuse => self.reply_fetch(slot, &request, FetchOutcome::Busy),
+            Verdict::Wait => {
+                self.cx.counters.read_waits += 1;
+                // Only a full turn serves the line.
+                self.replicas.groups.wake(slot);
+            }
+        }
+    }
+
+    /// Serves the fetches whose turn has come.
+    pub(crate) fn serve_line(&mut self) {
+        if !self.requests.admission.is_waiting() {
+            return;
+        }
+        self.requests.admission.advance(self.cx.now);
+        while let disk = self.reader.load(&self.cx.shape)
+            && let Some((log, request)) = self.requests.admission.next(disk)
+        {
+            // A read at the end needs the disk if its blocks were evicted meanwhile.
+            match self.replicas.groups.find(log) {
+                Some(slot) if !disk.is_full || self.reader().has_cached(slot, request.from) => {
+                    self.answer_fetch(slot, request)
+                }
+                _ => self.put_off(&request),
+            }
+        }
+        for request in self.requests.admission.take_expired(self.cx.now) {
+            self.cx.counters.read_retries += 1;
+            self.put_off(&request);
+        }
+    }
+
+    /// Tells a client to ask again at once.
+    fn put_off(&mut self, request: &FetchRequest) {
+        self.requests.admission.on_reply(request, 0);
+        let reply = FetchReply {
+            request: request.request.0,
+            retry_after_us: IN_LINE_RETRY_US,
+            outcome: FetchOutcome::Busy.code(),
+            ..FetchReply::default()
+        };
+        self.cx.reply(request.connection, &reply);
+    }
+
+    /// Answers or parks a fetch, or starts its read.
+    fn answer_fetch(&mut self, slot: Slot, request: FetchRequest) {
         let group = &mut self.replicas.groups[slot];
         if request.mode != ReadMode::AnyReplica && !group.raft().is_leader() {
             self.reply_fetch(slot, &request, FetchOutcome::NotLeader);
@@ -167,10 +240,7 @@ impl Requests<'_> {
             return;
         }
         if request.isolation == Isolation::Fragment {
-            return match is_busy {
-                true => self.reply_fetch(slot, &request, FetchOutcome::Busy),
-                false => self.fetch_fragment(slot, request),
-            };
+            return self.fetch_fragment(slot, request);
         }
         let end = readable_end(group, &request);
         let cache = &self.replicas.journal.cache;
@@ -192,8 +262,8 @@ impl Requests<'_> {
             self.reply_fetch(slot, &request, FetchOutcome::Ok);
         } else if request.from > group.end_offset() {
             self.reply_fetch(slot, &request, FetchOutcome::BeyondEnd);
-        } else if request.from < end && is_busy {
-            self.reply_fetch(slot, &request, FetchOutcome::Busy);
+        } else if request.from < end && !request.takes(1) {
+            self.reply_fetch(slot, &request, FetchOutcome::Ok);
         } else if request.from < end {
             // The client drops unstable blocks, so the limit need not be found among older ones.
             let stable =
@@ -216,19 +286,10 @@ impl Requests<'_> {
         }
     }
 
-    pub(super) fn is_read_budget_spent(&self) -> bool {
-        self.reader.is_busy() || self.requests.fetched_size >= FETCH_TURN_SIZE_MAX
-    }
-
     /// Re-examines long polls after a commit, a leader change or a timeout.
     pub(crate) fn wake_waiting(&mut self, slot: Slot) {
         if self.requests.logs[slot].waiting.is_empty() {
             return;
-        }
-        // With the read budget spent, polls wait for the next turn unless they have expired.
-        let may_read = !self.is_read_budget_spent();
-        if !may_read {
-            self.replicas.groups.wake(slot);
         }
         let group = &mut self.replicas.groups[slot];
         let is_leader = group.raft().is_leader();
@@ -237,7 +298,7 @@ impl Requests<'_> {
             .waiting
             .extract_if(.., |request| {
                 let leaderless = request.mode != ReadMode::AnyReplica && !is_leader;
-                may_read && request.from < readable_end(group, request)
+                request.from < readable_end(group, request)
                     || request.deadline <= self.cx.now
                     || leaderless
                     || is_stopped
@@ -273,13 +334,16 @@ impl Requests<'_> {
         if request.from < self.replicas.groups[slot].producers().state().large_end {
             cut_at_large(&mut payload);
         }
+        let size = payload.iter().map(Bytes::len).sum();
+        if !request.takes(size) {
+            return self.reply_fetch(slot, request, FetchOutcome::Ok);
+        }
+        self.requests.admission.on_reply(request, size);
         let reply = DeferredReply {
             connection: request.connection,
             ok: self.fetch_reply(slot, request, FetchOutcome::Ok),
             busy: self.fetch_reply(slot, request, FetchOutcome::Busy),
         };
-        let size = payload.iter().map(Bytes::len).sum();
-        self.requests.fetched_size += size;
         self.cx.counters.read_bytes += size as u64;
         if !self.replicas.journal.cache.may_lend() {
             self.cx.counters.read_copied_bytes += size as u64;
@@ -317,6 +381,7 @@ impl Requests<'_> {
         request: &FetchRequest,
         outcome: FetchOutcome,
     ) {
+        self.requests.admission.on_reply(request, 0);
         let reply = self.fetch_reply(slot, request, outcome);
         let stability =
             stability(&self.replicas.groups[slot], request).filter(|_| outcome == FetchOutcome::Ok);

@@ -3,6 +3,7 @@
 //! An append is acknowledged only by the leadership that accepted it, once its block is committed.
 
 mod absent;
+mod admission;
 mod append;
 mod capacity;
 mod cold;
@@ -31,6 +32,7 @@ use crate::bugs::{self, Bug};
 use crate::fitness::FAULT_AFTER;
 use crate::id::Offset;
 use crate::id::{ConnectionId, GroupId, Index, Nanos, NodeId, Term};
+use admission::Admission;
 pub use cold::{ColdRead, ColdResult};
 use conditions::Confirmed;
 use expiry::{Expiry, Votes};
@@ -78,8 +80,7 @@ pub(super) struct RequestsState {
     /// The log of the latest append.
     last_appended: Option<Slot>,
     next_read: u64,
-    /// Bytes returned to readers in this turn.
-    fetched_size: usize,
+    admission: Admission,
     pub(super) archive_alarms: Vec<String>,
     /// Tiered logs that have committed a block in this turn, and so may propose their next change.
     committed_tiers: Vec<GroupId>,
@@ -126,7 +127,19 @@ impl RequestsState {
     }
 
     pub(super) fn end_turn(&mut self) {
-        self.fetched_size = 0;
+        self.admission.end_turn();
+    }
+
+    pub(super) fn has_fetches_in_line(&self) -> bool {
+        self.admission.is_waiting()
+    }
+
+    pub(super) fn set_reply_room(&mut self, connection: Option<ConnectionId>, room: usize) {
+        self.admission.set_room(connection, room);
+    }
+
+    pub(super) fn line_deadline(&self) -> Option<Nanos> {
+        self.admission.deadline()
     }
 
     pub(super) fn refused_full_count(&self) -> u64 {
@@ -169,14 +182,8 @@ impl RequestsState {
 
     #[cfg(feature = "sim")]
     pub(super) fn assert_invariants(&self) {
-        use crate::limits::{
-            BLOCK_SIZE_MAX, FETCH_TURN_SIZE_MAX, FETCH_WAITING_MAX, READ_PENDING_MAX,
-        };
+        use crate::limits::{FETCH_WAITING_MAX, READ_PENDING_MAX};
 
-        assert!(
-            self.fetched_size <= FETCH_TURN_SIZE_MAX + BLOCK_SIZE_MAX,
-            "fetch replies exceed their limit"
-        );
         for (_, log) in self.logs.iter() {
             assert!(
                 log.waiting.len() <= FETCH_WAITING_MAX && log.reading.len() <= READ_PENDING_MAX,
@@ -225,6 +232,7 @@ impl Requests<'_> {
     }
 
     pub(super) fn forget_connection(&mut self, connection: ConnectionId) {
+        self.requests.admission.forget(connection);
         for (slot, log) in self.requests.logs.iter_mut() {
             if log
                 .waiting

@@ -463,6 +463,11 @@ impl Swarm {
         [0, 8 << 10, 64 << 10, 256 << 10, 2 << 20][(self.seed / 3 % 5) as usize]
     }
 
+    /// Whether a shard has room for only one fetch reply at a time, so that the others wait in line.
+    pub(crate) fn serves_one_fetch(&self) -> bool {
+        self.seed % 17 == 16
+    }
+
     /// Whether small segment writes go into packs. A real shard needs far more logs for that.
     pub(crate) fn has_packs(&self) -> bool {
         self.seed % 13 >= 10

@@ -22,7 +22,9 @@ impl World<'_> {
             | Event::LoadSkipped(_)
             | Event::Slab(_)
             | Event::Import(..) => None,
-            Event::ReadCacheSize(_) => Some("it is sent only at the start, before any check"),
+            Event::ReadCacheSize(_) | Event::ReplyRoom(..) => {
+                Some("it is sent only at the start, before any check")
+            }
             Event::CatalogRead(_) => Some("`read_catalog` passes it, without counting a step"),
             Event::Loaded(..) => Some("`Input::Loaded` has the same handler"),
             Event::CertificateExpired | Event::Rebalance => Some("it only hands leadership over"),

@@ -114,6 +114,10 @@ impl World<'_> {
         };
         let cache_size = shard::Event::ReadCacheSize(self.burst_swarm.read_cache_size());
         shard.step_event(clock.local(self.now), cache_size, &mut Effects::default());
+        if self.burst_swarm.serves_one_fetch() {
+            let room = shard::Event::ReplyRoom(None, 1);
+            shard.step_event(clock.local(self.now), room, &mut Effects::default());
+        }
         if self.skips_pre_vote {
             shard.disable_pre_vote();
         }

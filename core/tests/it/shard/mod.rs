@@ -44,4 +44,5 @@ mod stuck_logs;
 mod tiering;
 mod transactions;
 mod trims;
+mod turns;
 mod unsure;

@@ -3,11 +3,17 @@
 
 pub(crate) mod throttle;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use ringwood_core::id::GroupId;
-use tokio::sync::{Notify, Semaphore};
+use ringwood_core::limits::READER_PATIENCE;
+use ringwood_core::line::{Claim, Line};
+use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::time::sleep;
 
 use crate::lock;
 
@@ -15,6 +21,8 @@ const MIB: usize = 1 << 20;
 /// What an array element of a request takes once it is decoded and answered.
 pub(crate) const ELEMENT_SIZE: usize = 256;
 pub(crate) const LARGE_CHECK_COUNT: u32 = 2;
+/// How often a response that is being written is checked for progress.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The shares, apart from that of the groups.
 pub(crate) struct Budget {
@@ -28,11 +36,14 @@ pub(crate) struct Budget {
     pub(crate) replies: Arc<Pool>,
     /// The partitions of fetch sessions. Nothing waits for it: a consumer does without a session instead.
     pub(crate) sessions: Arc<Pool>,
-    /// Records in unsent Fetch replies.
+    /// Records in unsent Fetch replies, and the reads in flight for them. Consumers that are behind take turns at it.
     pub(crate) records: Arc<Pool>,
-    /// The same while `records` is used up, as by a few slow consumers of large records. It takes none of those.
+    /// The same for consumers at the end, while `records` is used up. It takes no record beyond a response's limits.
     small_records: Arc<Pool>,
-    /// Reads from the cluster, of about 1 MiB each.
+    /// Those among the replies whose consumers have stopped reading.
+    stalled: Arc<Pool>,
+    consumer_count: AtomicU64,
+    /// Reads for the view of `__consumer_offsets`, of about 1 MiB each.
     pub(crate) reads: Semaphore,
     /// Searches by time, which read as much. They are slow, so they do not take the slots of fetches.
     pub(crate) searches: Semaphore,
@@ -42,7 +53,7 @@ pub(crate) struct Budget {
     pub(crate) large_checks: Semaphore,
 }
 
-/// The full size of the pools below, which can be halved, and the size of the reads.
+/// The full size of the pools below, which can be halved, and what reads add to that.
 pub(crate) const POOLS_SIZE: usize = 256 * MIB;
 pub(crate) const READS_SIZE: usize = 32 * MIB;
 
@@ -56,9 +67,11 @@ impl Budget {
             appends: Pool::new(64 * unit, 8 * unit),
             replies: Pool::new(28 * unit, 14 * unit),
             sessions: Pool::new(12 * unit, 8 * unit),
-            records: Pool::new(64 * unit, 32 * unit),
+            records: Pool::new(64 * unit + 24 * MIB, 32 * unit + 12 * MIB),
             small_records: Pool::new(8 * unit, 4 * unit),
-            reads: Semaphore::new(28),
+            stalled: Pool::new(16 * unit, 16 * unit),
+            consumer_count: AtomicU64::new(0),
+            reads: Semaphore::new(4),
             searches: Semaphore::new(4),
             cold_searches: Semaphore::new(4),
             large_checks: Semaphore::new(LARGE_CHECK_COUNT as usize),
@@ -98,19 +111,40 @@ impl Budget {
             () = self.records.admit(owner) => {}
             () = self.small_records.admit(owner) => {}
         }
-        match self.records.free(owner) {
-            0 => self.small_records.charge(owner, 0),
-            _ => self.records.charge(owner, 0),
+        self.records_without_turn(owner)
+    }
+
+    /// An empty charge for records, in the share that has more memory free.
+    pub(crate) fn records_without_turn(&self, owner: &Owner) -> Charge {
+        match self.records.free(owner) < self.small_records.free(owner) {
+            true => self.small_records.charge(owner, 0),
+            false => self.records.charge(owner, 0),
+        }
+    }
+
+    pub(crate) fn new_consumer(&self) -> u64 {
+        self.consumer_count.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Ends when the consumer of a response must be disconnected: it has stopped reading, others wait for their turn,
+    /// and such responses hold more than their part of the memory.
+    pub(crate) async fn eviction(&self, size: usize, written_size: &Cell<usize>) {
+        let mut charge = self.stalled.charge(&Owner::Anonymous, 0);
+        let (mut seen, mut stall) = (written_size.get(), Duration::ZERO);
+        loop {
+            sleep(STALL_CHECK_INTERVAL).await;
+            let has_advanced = std::mem::replace(&mut seen, written_size.get()) != seen;
+            stall = (stall + STALL_CHECK_INTERVAL) * u32::from(!has_advanced);
+            let is_stalled = stall >= Duration::from_nanos(READER_PATIENCE.0);
+            charge.set(size * usize::from(is_stalled));
+            if is_stalled && charge.free() == 0 && !lock(&self.records.usage).line.is_empty() {
+                return;
+            }
         }
     }
 
     pub(crate) fn is_reserve(&self, charge: &Charge) -> bool {
         Arc::ptr_eq(&charge.pool, &self.small_records)
-    }
-
-    /// Whether a response with this charge may take a record of any size.
-    pub(crate) fn allows_large(&self, charge: &Charge) -> bool {
-        !self.is_reserve(charge) && charge.available() > 0
     }
 
     /// Whether a request may hold this charge for a time that its client chooses. Such requests thus leave half
@@ -157,9 +191,11 @@ pub(crate) struct Pool {
 struct Usage {
     total: usize,
     by_owner: BTreeMap<Owner, usize>,
+    line: Line<u64, (Owner, oneshot::Sender<Charge>)>,
 }
 
 /// A part of a pool, which is returned on drop.
+#[derive(Debug)]
 pub(crate) struct Charge {
     pool: Arc<Pool>,
     owner: Owner,
@@ -198,6 +234,33 @@ impl Pool {
         }
     }
 
+    /// Waits in line until something is free, and charges the claimed size.
+    pub(crate) async fn take_turn(self: &Arc<Self>, claim: Claim<u64>, owner: &Owner) -> Charge {
+        let (sender, turn) = oneshot::channel();
+        lock(&self.usage).line.push(claim, (owner.clone(), sender));
+        self.grant_turns();
+        turn.await.expect("the pool keeps its line")
+    }
+
+    /// Tells the line how many bytes a turn has brought.
+    pub(crate) fn correct(&self, claim: Claim<u64>, size: usize) {
+        lock(&self.usage).line.correct(claim, size);
+    }
+
+    fn grant_turns(self: &Arc<Self>) {
+        let next = || {
+            let usage = &mut *lock(&self.usage);
+            (usage.total < self.limit).then_some(())?;
+            let (by_owner, limit) = (&usage.by_owner, Some(&self.owner_limit));
+            usage.line.pop(|_, (owner, _)| by_owner.get(owner) < limit)
+        };
+        while let Some((claim, (owner, sender))) = next() {
+            if !sender.is_closed() {
+                let _ = sender.send(self.charge(&owner, claim.size));
+            }
+        }
+    }
+
     /// Never waits.
     pub(crate) fn charge(self: &Arc<Self>, owner: &Owner, size: usize) -> Charge {
         let mut charge = Charge {
@@ -213,7 +276,11 @@ impl Pool {
 impl Charge {
     /// What the owner could use in all, with this charge.
     pub(crate) fn available(&self) -> usize {
-        self.size + self.pool.free(&self.owner)
+        self.size + self.free()
+    }
+
+    pub(crate) fn free(&self) -> usize {
+        self.pool.free(&self.owner)
     }
 
     pub(crate) fn set(&mut self, size: usize) {
@@ -230,8 +297,12 @@ impl Charge {
                 usage.by_owner.remove(&self.owner);
             }
         }
+        let has_line = !usage.line.is_empty();
         drop(usage);
         if size < old {
+            if has_line {
+                pool.grant_turns();
+            }
             pool.released.notify_waiters();
         }
     }
@@ -248,6 +319,41 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn turns_go_in_order_but_pass_an_owner_at_its_limit() {
+        let pool = Pool::new(100, 50);
+        let [alice, bob, nobody] = [
+            Owner::User("alice".into()),
+            Owner::User("bob".into()),
+            Owner::Anonymous,
+        ];
+        let held = [&alice, &nobody].map(|it| pool.charge(it, 50));
+        let mut turns = [(1, &alice), (2, &bob), (3, &bob), (4, &nobody)].map(|(reader, owner)| {
+            let (size, is_at_end) = (50, false);
+            Box::pin(pool.take_turn(
+                Claim {
+                    reader,
+                    size,
+                    is_at_end,
+                },
+                owner,
+            ))
+        });
+        assert!(turns.iter_mut().all(|it| it.now_or_never().is_none()));
+        let [of_alice, mut last] = held;
+        for at in 1..4 {
+            drop(last);
+            assert!(
+                turns[at + 1..]
+                    .iter_mut()
+                    .all(|it| it.now_or_never().is_none())
+            );
+            last = turns[at].as_mut().now_or_never().unwrap();
+        }
+        drop(of_alice);
+        assert!(turns[0].as_mut().now_or_never().is_some());
+    }
 
     #[test]
     fn an_owner_waits_at_its_limit_while_others_are_admitted() {

@@ -132,6 +132,7 @@ pub(crate) fn request(from: u64, size_max: usize, isolation: Isolation) -> ReadR
         mode: ReadMode::Committed,
         isolation,
         fails_fast: true,
+        is_strict: false,
         borrows: true,
         reader: 0,
     }

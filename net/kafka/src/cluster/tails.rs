@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::Either;
 use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
-use ringwood_net::client::{Client, FetchError, Page, ReadRequest};
+use ringwood_net::client::{Client, Ends, FetchError, Page, ReadRequest};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::timeout;
@@ -79,6 +79,14 @@ impl Offsets {
             first: Some(read.bounds.start),
             stable_end: read.bounds.stable_end,
             end: read.bounds.end,
+        }
+    }
+
+    pub(crate) fn of_ends(ends: &Ends) -> Self {
+        Self {
+            first: None,
+            stable_end: ends.stable_end,
+            end: ends.end,
         }
     }
 

@@ -39,6 +39,8 @@ pub struct Counters {
     pub rewinds: AtomicU64,
     /// The connections that it has closed to wake a transactional producer.
     pub stalled_offsets: AtomicU64,
+    /// Those that it has closed because their unread records held memory that others waited for.
+    pub stalled_consumers: AtomicU64,
     /// The partitions that it has added to transactions for Produce requests.
     pub added_partitions: AtomicU64,
     /// The requests that it has passed to a coordinator whose node lacks their port.

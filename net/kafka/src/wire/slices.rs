@@ -1,5 +1,6 @@
 //! A response, or a part of one, that refers to large slices of other buffers in place of copying them.
 
+use std::cell::Cell;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::pin::pin;
@@ -94,8 +95,13 @@ impl Slices {
         self,
         writer: &mut (impl AsyncWrite + Unpin),
         stalled: impl Future,
+        written_size: &Cell<usize>,
     ) -> io::Result<()> {
         let (mut all, mut stalled) = (self.io_slices(), pin!(stalled));
+        let count = |size: usize| {
+            written_size.update(|it| it + size);
+            (size > 0).then_some(size).ok_or(io::ErrorKind::WriteZero)
+        };
         let mut rest = &mut all[..];
         while !rest.is_empty() {
             let first = &rest[..rest.len().min(WRITE_COUNT_MAX)];
@@ -104,15 +110,15 @@ impl Slices {
                 size = writer.write_vectored(first) => size?,
                 _ = &mut stalled => break,
             };
-            if size == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
-            }
-            IoSlice::advance_slices(&mut rest, size);
+            IoSlice::advance_slices(&mut rest, count(size)?);
         }
         let copy = Vec::from_iter(rest.iter().map(|it| &**it)).concat();
         drop(all);
         drop(self);
-        writer.write_all(&copy).await?;
+        let mut rest = &copy[..];
+        while !rest.is_empty() {
+            rest = &rest[count(writer.write(rest).await?)?..];
+        }
         writer.flush().await
     }
 }

@@ -19,7 +19,7 @@ fn the_first_partition_gets_its_large_record_and_later_ones_are_not_starved() {
     let mut raw = broker.connect();
     raw.create("wide", 12, 1, &[]);
     for index in 0..12 {
-        let size = if index == 1 { 5 } else { 900_000 };
+        let size = if index == 1 { 5 } else { 1_040_000 };
         raw.produce("wide", index, record(vec![0; size]));
     }
     let mut counts = |size_max| {
@@ -31,13 +31,12 @@ fn the_first_partition_gets_its_large_record_and_later_ones_are_not_starved() {
                 .map(|it| records(it).len()),
         )
     };
-    for _ in 0..20 {
-        assert_eq!(counts(64 << 10), [1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
-    }
-    // The listener's own limit lets only some through, so it takes turns.
+    assert_eq!(counts(64 << 10), [1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(counts(64 << 10), [0, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+    // The listener's own limit may let only some through.
     let (first, second) = (counts(1 << 20), counts(1 << 20));
     assert!(
-        first.contains(&0) && first.iter().zip(&second).all(|(a, b)| a + b > 0),
+        first.iter().zip(&second).all(|(a, b)| a + b > 0),
         "{first:?} {second:?}"
     );
 }
@@ -271,33 +270,6 @@ fn only_what_is_sent_is_read_and_only_once() {
     );
     // A poll can get a record before its consumer waits for it.
     assert!(matches!(counts, (10..20, 8)), "{counts:?}");
-}
-
-/// It has its own node, because it uses up the memory for records.
-#[test]
-fn consumers_that_leave_large_records_unread_hold_up_no_small_record() {
-    let broker = Broker::start();
-    let mut raw = broker.connect();
-    raw.create("files", 1, 1, &[("max.message.bytes", "25000000")]);
-    raw.produce("files", 0, record(vec![7; 23 << 20]));
-    raw.produce("u", 0, record("small"));
-    let large = fetch("files", &[0], 1 << 20);
-    let mut slow = [(); 3].map(|()| broker.connect());
-    for raw in &mut slow {
-        raw.send(12, &large);
-        raw.read_text(1);
-    }
-    let began_at = Instant::now();
-    let mut read = |request: FetchRequest| {
-        let found = raw.call(12, &request).responses[0].partitions.remove(0);
-        (found.error_code, records(&found).len())
-    };
-    assert_eq!(read(fetch("u", &[0], 1 << 20)), (0, 1));
-    // A further large record waits for memory, as long as its consumer allows.
-    assert_eq!(read(large.clone().with_max_wait_ms(200)), (0, 0));
-    assert!((200..20_000).contains(&began_at.elapsed().as_millis()));
-    drop(slow);
-    eventually("it fits", || read(large.clone()) == (0, 1));
 }
 
 /// librdkafka takes a response with neither a record nor a marker for one whose record did not fit.

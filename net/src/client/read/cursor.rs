@@ -269,6 +269,7 @@ impl Cursor {
         let (id, client) = (self.id()?, &self.client);
         let records = |wait| ReadRequest {
             fails_fast: false,
+            is_strict: false,
             borrows: false,
             reader: self.reader,
             from: self.from,

@@ -14,6 +14,7 @@ use ringwood_core::client::{
     BadBlocks, BlockMark, FetchRequest, FetchedBlocks, Fragments, Hidden, Isolation, Outline, Part,
 };
 use ringwood_core::compaction::Records;
+use ringwood_core::frame::v2::fetch::STRICT;
 use ringwood_core::id::{GroupId, Offset};
 use ringwood_core::log::block::Block;
 use ringwood_core::log::transactions::{Marker, Stability};
@@ -58,6 +59,8 @@ pub struct ReadRequest {
     /// Whether it fails at once with [`FetchError::Unavailable`], and does not wait for the archive. Damage
     /// there is then reported at once too.
     pub fails_fast: bool,
+    /// Whether the page is empty if its first block exceeds `size_max`. Older nodes and kept logs ignore it.
+    pub is_strict: bool,
     /// Whether the page may refer to the cache of a node in this process. The caller must then drop it soon, or once
     /// [that memory is wanted](crate::memory::wanted_back).
     pub borrows: bool,
@@ -76,6 +79,7 @@ impl ReadRequest {
             mode: ReadMode::Linearizable,
             isolation: Isolation::None,
             fails_fast: false,
+            is_strict: false,
             borrows: false,
             reader: 0,
         }
@@ -195,7 +199,7 @@ impl Client {
                 mode: request.mode,
             },
             isolation: request.isolation,
-            reader: request.reader,
+            reader: request.reader & !STRICT | (STRICT * u16::from(request.is_strict)),
             fails_fast: request.fails_fast,
             borrows: request.borrows,
             answer,

@@ -3,9 +3,10 @@
 //! | in use | behaviour |
 //! | --- | --- |
 //! | up to 1/2 | no restriction |
-//! | above 1/2 | sockets are read one buffer at a time, and a large request must reserve its size |
+//! | above 1/2 | sockets are read one buffer at a time, and a large request must reserve its size, and a reader has one reply at a time |
 //! | above 3/4 | large requests wait, unless the client has completed one before; stalled clients are disconnected |
-//! | all | large requests wait, and large fetches are answered with `Busy` |
+//! | above 7/8 | fetches wait in line |
+//! | all | large requests wait |
 //!
 //! Small requests and replies always pass. Each shard publishes its usage once per turn.
 
@@ -17,7 +18,7 @@ use ringwood_core::id::{ConnectionId, Nanos};
 use ringwood_core::limits::{BLOCK_SIZE_MAX, READER_PATIENCE};
 use ringwood_core::router::Router;
 
-use super::{Connection, Connections};
+use super::{Connection, Connections, ROOM_STEP};
 use crate::pipe::Carrier;
 use crate::ring::{OperationId, Ring};
 use crate::transport::timeouts::Phase;
@@ -56,6 +57,8 @@ pub(crate) struct Budget {
     resume_at: Nanos,
     /// Receive buffers that peers' incomplete frames may still hold.
     spare_buffer_count: usize,
+    /// The room for fetch replies that the shard knows of.
+    room: Option<usize>,
 }
 
 impl Budget {
@@ -71,6 +74,7 @@ impl Budget {
             paused: VecDeque::new(),
             resume_at: Nanos(0),
             spare_buffer_count: 0,
+            room: None,
         }
     }
 
@@ -266,6 +270,14 @@ impl Connections {
         paused.pop_back_if(|id| !stays_paused(id));
         paused.retain(stays_paused);
         budget.paused = paused;
+    }
+
+    /// This shard's part of the memory for further fetch replies, if it has changed.
+    pub(crate) fn take_shard_room(&mut self) -> Option<usize> {
+        let it = &mut self.budget;
+        let used = (it.own + it.others) / ROOM_STEP * ROOM_STEP;
+        let room = (it.limit / 8 * 7).saturating_sub(used) / it.shard_count;
+        (it.room.replace(room) != Some(room)).then_some(room)
     }
 
     /// When [`regulate`](Self::regulate) is due.

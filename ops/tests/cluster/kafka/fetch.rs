@@ -1,8 +1,11 @@
-//! The metrics of Fetch.
+//! Fetch: its metrics, its limits, and how consumers share a node.
 
+use std::time::Instant;
+
+use kafka_protocol::messages::FetchRequest;
 use ringwood_testing::http::scrape;
-use ringwood_testing::kafka::{fetch, record, records};
-use ringwood_testing::unused_address;
+use ringwood_testing::kafka::{Raw, fetch, record, records};
+use ringwood_testing::{eventually, unused_address};
 
 use super::Brokers;
 
@@ -30,4 +33,93 @@ fn stored_batches_are_not_copied() {
     assert_eq!(copied, 16 * values.len());
     assert_eq!(copied + shared, size);
     assert!(metrics["local_client_connections"] > 0.0);
+}
+
+/// The records that each partition brings. The offsets advance by them.
+fn consume(raw: &mut Raw, request: &mut FetchRequest) -> Vec<usize> {
+    let response = raw.call(12, &*request).responses.remove(0);
+    let partitions = request.topics[0]
+        .partitions
+        .iter_mut()
+        .zip(&response.partitions);
+    let advance = partitions.map(|(position, found)| {
+        assert_eq!(found.error_code, 0);
+        let count = records(found).len();
+        position.fetch_offset += count as i64;
+        count
+    });
+    advance.collect()
+}
+
+#[test]
+fn limits_count_as_set_nothing_is_read_in_vain_and_each_partition_advances() {
+    let http = unused_address();
+    let brokers = Brokers::start(1, &format!("--http {http}"));
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 12, 1, &[("max.message.bytes", "5000000")]);
+    for offset in 0..12 {
+        for index in 0..12 {
+            let size = if (index, offset) == (5, 4) {
+                2_000_000
+            } else {
+                400_000
+            };
+            assert_eq!(raw.produce("t", index, record(vec![0; size])).error_code, 0);
+        }
+    }
+    let mut faults = Vec::new();
+    // A partition's limit, the response's limit, and the records that fit.
+    for (each, all, expected) in [
+        (4 << 20, 4 << 20, 10),
+        (1 << 20, 900_000, 2),
+        (100_000, 50 << 20, 1),
+    ] {
+        let (mut raw, before) = (brokers.connect("n1"), scrape(&http)["read_bytes_total"]);
+        let mut request = fetch("t", &[0; 5], each).with_max_bytes(all);
+        request.topics[0]
+            .partitions
+            .truncate(if each > 1 << 20 { 1 } else { 5 });
+        let count: usize = consume(&mut raw, &mut request).iter().sum();
+        let read_count = || (scrape(&http)["read_bytes_total"] - before) as usize / 400_000;
+        eventually("the metrics are fresh", || read_count() >= count);
+        let read_count = read_count();
+        if (count, read_count) != (expected, expected) {
+            faults.push(format!(
+                "{each} of {all}: {count} of {read_count} were sent"
+            ));
+        }
+    }
+    // The large record exceeds its partition's limit, and the others fill each response.
+    let mut request = fetch("t", &[0; 12], 1 << 20);
+    request.topics[0].partitions[5].fetch_offset = 4;
+    if (0..2).all(|_| consume(&mut raw, &mut request)[5] == 0) {
+        faults.push("the large record has to wait".into());
+    }
+    assert_eq!(faults, [""; 0]);
+}
+
+#[test]
+fn consumers_that_stop_reading_hold_up_no_other() {
+    let http = unused_address();
+    let brokers = Brokers::start(1, &format!("--http {http}"));
+    let [mut raw, mut follower] = [(); 2].map(|()| brokers.connect("n1"));
+    raw.create("files", 1, 1, &[("max.message.bytes", "25000000")]);
+    raw.create("events", 1, 1, &[]);
+    raw.produce("files", 0, record(vec![7; 23 << 20]));
+    let mut stalled = [(); 4].map(|()| brokers.connect("n1"));
+    for raw in &mut stalled {
+        raw.send(12, &fetch("files", &[0], 1 << 20).with_max_wait_ms(1));
+        raw.read_text(1);
+    }
+    // They have used up the memory, but a consumer at the end needs none of it.
+    let (began_at, mut tail) = (Instant::now(), fetch("events", &[0], 1 << 20));
+    for _ in 0..3 {
+        raw.produce("events", 0, record("x"));
+        assert_eq!(consume(&mut follower, &mut tail), [1]);
+    }
+    let evicted_count = || scrape(&http).get("kafka_stalled_consumers_total").copied();
+    assert_eq!(evicted_count().unwrap_or(0.0), 0.0);
+    let mut replay = fetch("files", &[0], 1 << 20).with_max_wait_ms(1);
+    assert_eq!(consume(&mut raw, &mut replay), [1]);
+    assert!(began_at.elapsed().as_secs() < 25 && evicted_count() > Some(0.0));
 }

@@ -1,7 +1,6 @@
 //! The listener's memory budget.
 
 use bytes::Bytes;
-use kafka_protocol::ResponseError;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::{FetchRequest, JoinGroupRequest};
 use ringwood_testing::kafka::{Raw, fetch, produce, record, records, text};
@@ -72,9 +71,7 @@ fn slow_consumers_large_requests_and_many_groups_fit_the_budget_and_are_all_serv
             scope.spawn(move || {
                 let response = consumer.receive::<FetchRequest>(12).unwrap();
                 let partitions = &response.responses[0].partitions;
-                // A read can time out on a busy machine.
-                let allowed = [0, ResponseError::NotLeaderOrFollower.code()];
-                assert!(partitions.iter().all(|it| allowed.contains(&it.error_code)));
+                assert!(partitions.iter().all(|it| it.error_code == 0));
             });
         }
     });

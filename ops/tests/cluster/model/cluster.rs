@@ -104,9 +104,9 @@ impl Cluster {
             "serve ../{name} --spin {spin} --cpus none --rack {name} --kafka {broker} --kafka-initial-rebalance-delay 0s"
         );
         let fleet = self.fleet();
-        // One node has the smallest caches that two shards can have, so that it evicts. Releases lack the flags.
+        // One node has the smallest caches that two shards can have, so that it evicts and readers wait in line. Releases lack the flags.
         if name == "n2" && fleet.binary == current() {
-            args += " --read-cache 0 --memory 1232MiB";
+            args += " --read-cache 0 --client-memory 16MiB --memory 1232MiB";
         }
         let log = (File::options().create(true).append(true)).open(fleet.dir("server.log"));
         skip_journal_fill(&fleet.dir(name));

@@ -13,6 +13,15 @@ use crate::wire::request::Position;
 use crate::wire::slices::Slices;
 use crate::wire::{Code, batch};
 
+/// Where the last response has left a consumer in a partition.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Lag {
+    #[default]
+    Unknown,
+    AtEnd,
+    Behind,
+}
+
 /// One partition of a response.
 #[derive(Default)]
 pub(super) struct Entry {
@@ -24,6 +33,7 @@ pub(super) struct Entry {
     pub(super) leader: Option<(NodeId, i32)>,
     pub(super) replica: Replica,
     pub(super) next: u64,
+    pub(super) lag: Lag,
     pub(super) size_max: usize,
     pub(super) format: batch::Format,
     pub(super) records: Slices,
@@ -31,8 +41,8 @@ pub(super) struct Entry {
     pub(super) aborted: BTreeSet<(u64, u64)>,
     pub(super) offsets: Option<Offsets>,
     pub(super) error: Option<Code>,
-    /// Its next records have yet to come from the archive. Other partitions do not wait for them.
-    pub(super) is_cold: bool,
+    /// Its next records have yet to come from the archive, or from a busy node. Other partitions do not wait for them.
+    pub(super) is_slow: bool,
 }
 
 impl Entry {
@@ -80,6 +90,12 @@ impl Entry {
 
     pub(super) fn is_readable(&self) -> bool {
         self.error.is_none() && self.divergence.is_none()
+    }
+
+    /// Whether it is known to have records after those in the response.
+    pub(super) fn has_more(&self, isolation: Isolation) -> bool {
+        let end = self.offsets.map(|it| it.readable_end(isolation));
+        self.is_readable() && !self.is_redirected() && end > Some(self.next)
     }
 
     pub(super) fn source(&self, isolation: Isolation) -> Source {

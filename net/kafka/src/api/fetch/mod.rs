@@ -2,31 +2,26 @@
 //! `read_committed` they stop at the stable end, and are told which transactions to leave out.
 
 mod entry;
+mod reads;
 pub(crate) mod session;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::TryFutureExt;
-use futures_util::future::{Either, OptionFuture};
+use futures_util::future::OptionFuture;
 use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::FetchableTopicResponse;
-use ringwood_core::bugs::{self, Bug};
-use ringwood_core::client::{Fragments, Isolation, Part};
+use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
-use ringwood_core::limits::FETCH_SIZE_MAX;
-use ringwood_net::client::{Ends, FetchError, Page};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use self::entry::Entry;
-use crate::budget::Budget;
-use crate::budget::Charge;
+use self::entry::{Entry, Lag};
+pub(crate) use self::reads::MEMORY_DIVISOR;
+use crate::budget::{Budget, Charge, Owner};
 use crate::cluster::Cluster;
-use crate::cluster::partition::{Partition, request};
-use crate::cluster::racks::Replica;
 use crate::cluster::survey::View;
 use crate::cluster::tails::{Alarm, Offsets, Source};
 use crate::metrics::Counters;
@@ -34,19 +29,11 @@ use crate::security::access::{Operation, User};
 use crate::topic::names::log_name;
 use crate::wire::request::{Fetch, Position};
 use crate::wire::slices::Slices;
-use crate::wire::{Code, batch, code_of, text};
+use crate::wire::{Code, batch, text};
 
-/// A response takes at most this part of the memory that is left for records. Responses therefore
-/// shrink as slow consumers use it up.
-pub(crate) const MEMORY_DIVISOR: usize = 8;
-/// The most that a first record takes of the reserve for small records.
-const SMALL_RECORD_SIZE_MAX: usize = 2 << 20;
-/// Partitions that one request reads at a time. Beyond the least, only while all their records would fit.
-const PARALLEL_COUNT_MIN: usize = 4;
-const PARALLEL_COUNT_MAX: usize = 16;
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
-/// How long a partition that has a quorum, but does not answer, may delay the others.
-const READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the leader of a slow partition may take to name its ends.
+const ENDS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A partition that waits for the archive is read again after a pause, which doubles up to the second.
 const COLD_PAUSE_MIN: Duration = Duration::from_millis(2);
 const COLD_PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -67,8 +54,18 @@ pub(crate) struct Fetcher<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) budget: &'a Budget,
     pub(super) counters: &'a Counters,
-    /// The first log that the memory limit kept out of the last response. Clients rotate their
-    /// partitions only for their own limits.
+    history: History,
+}
+
+/// What a connection's earlier responses tell about its next one.
+#[derive(Default)]
+struct History {
+    /// Its number in the lines of readers.
+    consumer: u64,
+    lags: BTreeMap<GroupId, Lag>,
+    /// The last response has not reached the ends of all its partitions.
+    is_behind: bool,
+    /// The first log whose records it has left out. The next response starts there, so each partition advances.
     resume_at: Option<GroupId>,
 }
 
@@ -78,6 +75,8 @@ struct Response<'a> {
     budget: &'a Budget,
     counters: &'a Counters,
     request: &'a Fetch,
+    owner: &'a Owner,
+    history: &'a mut History,
     asked_at: Instant,
     /// See [`Cluster::replica_in`].
     view: Option<View>,
@@ -88,12 +87,14 @@ struct Response<'a> {
     size: usize,
     /// The memory of the records, with the whole of each page that a slice refers to.
     memory_size: usize,
-    size_max: usize,
+    /// The most that the reads in flight return.
+    coming_size: usize,
+    /// The memory that its turn has granted; 0 without a turn.
+    granted_size: usize,
+    /// The size of a large record that needs a turn of its own.
+    large_size: usize,
     /// A partition has an error or records that do not fit, so waiting would gain nothing.
     is_final: bool,
-    left_out: Option<GroupId>,
-    /// It has left out a large record for lack of memory.
-    lacks_memory: bool,
 }
 
 impl<'a> Fetcher<'a> {
@@ -102,7 +103,10 @@ impl<'a> Fetcher<'a> {
             cluster,
             budget,
             counters,
-            resume_at: None,
+            history: History {
+                consumer: budget.new_consumer(),
+                ..History::default()
+            },
         }
     }
 
@@ -116,12 +120,13 @@ impl<'a> Fetcher<'a> {
     ) -> Fetched {
         let (cluster, asked_at) = (self.cluster, Instant::now());
         let deadline = asked_at + request.wait.min(WAIT_MAX);
-        *memory = self.budget.admit_records(&user.owner).await;
         let mut response = Response {
             cluster,
             budget: self.budget,
             counters: self.counters,
             request: &request,
+            owner: &user.owner,
+            history: &mut self.history,
             asked_at,
             view: None,
             isolation: match request.is_committed_only {
@@ -132,10 +137,10 @@ impl<'a> Fetcher<'a> {
             memory,
             size: 0,
             memory_size: 0,
-            size_max: request.size_max,
+            coming_size: 0,
+            granted_size: 0,
+            large_size: 0,
             is_final: false,
-            left_out: None,
-            lacks_memory: false,
         };
         let mut names = Vec::new();
         for (topic, partitions) in &request.topics {
@@ -145,19 +150,11 @@ impl<'a> Fetcher<'a> {
             response.add_topic(&name, partitions).await;
             names.push(name);
         }
-        let first = response
-            .partitions
-            .iter()
-            .position(|it| Some(it.group) == self.resume_at);
-        let is_interrupted = response
-            .fill(first.unwrap_or(0), request.size_min, deadline, alarm)
-            .await;
-        if response.lacks_memory && response.size == 0 && request.size_min > 0 {
-            // Otherwise the consumer would ask again at once.
-            let _ = timeout_at(deadline, self.budget.records.admit(&user.owner)).await;
-        }
+        let resumes = |it: &Entry| Some(it.group) == response.history.resume_at;
+        let first = response.partitions.iter().position(resumes).unwrap_or(0);
+        let is_interrupted = (response.fill(first, request.size_min, deadline, alarm)).await;
         response.update_ends();
-        self.resume_at = response.left_out;
+        response.update_history(first);
         let current = user.await_revocations().await;
 
         let sources = Vec::from_iter(
@@ -250,7 +247,13 @@ impl Response<'_> {
         }
         let may_follow = self.request.follows_leaders && known >= 0;
         let leader = may_follow.then(|| cluster.other_leader(group)).flatten();
+        // A read from a kept log cannot be limited exactly, so it never shares the room.
+        let unknown = || match cluster.client().has_kept_log(&log) {
+            true => Lag::Behind,
+            false => Lag::Unknown,
+        };
         let mut it = Entry {
+            lag: (self.history.lags.get(&group).copied()).unwrap_or_else(unknown),
             log,
             group,
             format,
@@ -297,7 +300,7 @@ impl Response<'_> {
         let mut stalled = pin!(ringwood_net::memory::wanted_back());
         loop {
             self.read_all(&unread).await;
-            self.describe_cold(&unread, deadline).await;
+            self.describe_slow(&unread).await;
             let is_done = self.is_final
                 || self.size >= size_min
                 || Instant::now() >= deadline
@@ -329,14 +332,16 @@ impl Response<'_> {
                     }
                 }
             };
-            if unread.iter().all(|at| self.partitions[*at].is_cold)
+            if unread.iter().all(|at| self.partitions[*at].is_slow)
                 && let Ok(Some(arrival)) = timeout_at(until, arrival).await
             {
                 let rest = std::iter::from_fn(|| arrivals.try_recv().ok());
+                self.choose_memory();
                 for (at, read) in [arrival].into_iter().chain(rest) {
                     watched.push(at);
+                    self.partitions[at].lag = Lag::AtEnd;
                     match read {
-                        Some(read) => self.add(at, &read),
+                        Some(read) => self.is_final |= self.add(at, &read),
                         None => unread.push(at),
                     }
                 }
@@ -354,208 +359,31 @@ impl Response<'_> {
         }
     }
 
-    /// Gives the partitions that wait for the archive their ends, which consumers need for their lag.
-    async fn describe_cold(&mut self, positions: &[usize], deadline: Instant) {
+    fn update_history(&mut self, first: usize) {
+        let (history, (last, rest)) = (&mut *self.history, self.partitions.split_at(first));
+        (history.is_behind, history.resume_at) = (false, None);
+        for it in rest.iter().chain(last).filter(|it| it.offsets.is_some()) {
+            let has_more = it.has_more(self.isolation);
+            (history.lags).insert(it.group, if has_more { Lag::Behind } else { Lag::AtEnd });
+            history.is_behind |= has_more;
+            if has_more && it.records.is_empty() && !it.is_slow {
+                history.resume_at.get_or_insert(it.group);
+            }
+        }
+    }
+
+    /// Gives the slow partitions their ends, which consumers need for their lag.
+    async fn describe_slow(&mut self, positions: &[usize]) {
+        let (client, partitions) = (self.cluster.client(), &mut self.partitions);
         let lacks_ends =
-            |at: &&usize| self.partitions[**at].is_cold && self.partitions[**at].offsets.is_none();
-        let ask = |at: &usize| {
-            (
-                *at,
-                self.cluster
-                    .client()
-                    .recent_ends(self.partitions[*at].group),
-            )
-        };
+            |at: &&usize| partitions[**at].is_slow && partitions[**at].offsets.is_none();
+        let ask = |at: &usize| (*at, client.recent_ends(partitions[*at].group));
+        let mut deadline = None;
         for (at, ends) in Vec::from_iter(positions.iter().filter(lacks_ends).map(ask)) {
-            if let Ok(Ok(Ends {
-                stable_end, end, ..
-            })) = timeout_at(deadline + COLD_PAUSE_MAX, ends).await
-            {
-                self.partitions[at].set_offsets(Offsets {
-                    first: None,
-                    stable_end,
-                    end,
-                });
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + ENDS_TIMEOUT);
+            if let Ok(Ok(ends)) = timeout_at(deadline, ends).await {
+                partitions[at].set_offsets(Offsets::of_ends(&ends));
             }
         }
-    }
-
-    /// The bytes that the response may still take.
-    fn room(&self) -> usize {
-        let memory_max = self.memory.available() / MEMORY_DIVISOR;
-        (self.size_max.saturating_sub(self.size)).min(memory_max.saturating_sub(self.memory_size))
-    }
-
-    /// Adds what the partitions have now, in order: the first record is included whatever its size.
-    async fn read_all(&mut self, positions: &[usize]) {
-        let (cluster, mut positions) = (self.cluster, positions.iter().copied().peekable());
-        let (slots, mut reads) = (&self.budget.reads, VecDeque::new());
-        loop {
-            while reads.len() < PARALLEL_COUNT_MAX
-                && let Some(&at) = positions.peek()
-            {
-                let (it, room) = (&self.partitions[at], self.room());
-                let coming_size = (reads.len() + 1) * it.size_max.min(FETCH_SIZE_MAX as usize);
-                if reads.len() >= PARALLEL_COUNT_MIN && self.size <= room && coming_size > room {
-                    break;
-                }
-                let slot = match reads.is_empty() {
-                    true => slots.acquire().await.ok(),
-                    false => slots.try_acquire().ok(),
-                };
-                let Some(slot) = slot else { break };
-                let partition = Partition::new(cluster.client(), &it.log, it.group);
-                // A response that is nearly full needs only the partition's end. Before a consumer is sent
-                // to a replica, a small read checks its offset.
-                let read = if self.size > self.room() && !it.is_redirected() {
-                    Either::Left(partition.recent_ends().map_ok(Either::Left))
-                } else {
-                    let size = if it.is_redirected() {
-                        1
-                    } else {
-                        it.size_max.min(self.room())
-                    };
-                    let request = request(it.next, size, self.isolation);
-                    let read = (cluster.tails()).read(&it.log, it.source(self.isolation), request);
-                    Either::Right(Box::pin(read).map_ok(Either::Right))
-                };
-                reads.push_back((at, timeout_at(Instant::now() + READ_TIMEOUT, read), slot));
-                positions.next();
-            }
-            let Some((at, read, _slot)) = reads.pop_front() else {
-                return;
-            };
-            let (log, group) = (self.partitions[at].log.clone(), self.partitions[at].group);
-            let partition = Partition::new(cluster.client(), &log, group);
-            let read = async {
-                Ok(match read.await.unwrap_or(Err(FetchError::TimedOut))? {
-                    Either::Right(page)
-                        if page.fragments().is_some_and(|it| self.reserve(at, it)) =>
-                    {
-                        Either::Right(Box::pin(partition.complete(page)).await?)
-                    }
-                    read => read,
-                })
-            };
-            let result = match cluster.unless_leaderless(&log, read).await {
-                _ if !partition.is_current() => Err(FetchError::UnknownLog),
-                result => result.unwrap_or(Err(FetchError::TimedOut)),
-            };
-            let it = &mut self.partitions[at];
-            it.is_cold = matches!(result, Err(FetchError::Unavailable));
-            match result {
-                Err(FetchError::Unavailable) => self.memory.set(self.memory_size),
-                Ok(Either::Right(page)) if page.fragments().is_some() || it.is_redirected() => {
-                    it.set_offsets(Offsets::of(&page));
-                    self.on_full(at);
-                }
-                Ok(Either::Right(page)) => self.add(at, &page),
-                Ok(Either::Left(ends)) => {
-                    if it.replica == Replica::Own {
-                        cluster.tails().follower.on_end(it.group, ends.end);
-                    }
-                    it.set_offsets(Offsets {
-                        first: None,
-                        stable_end: ends.stable_end,
-                        end: ends.end,
-                    });
-                    self.on_full(at);
-                }
-                Err(error) => {
-                    it.on_failure(code_of(error));
-                    self.is_final = true;
-                    self.memory.set(self.memory_size);
-                }
-            }
-        }
-    }
-
-    /// Charges a large record before it is read. Returns false if the response does not take it.
-    fn reserve(&mut self, at: usize, large: Fragments) -> bool {
-        let (size, size_max) = (large.body_size(), self.partitions[at].size_max);
-        if self.partitions[at].is_redirected() {
-            return false;
-        }
-        let is_first = self.size == 0 && self.budget.allows_large(self.memory);
-        let is_taken = is_first || size <= self.room().min(size_max);
-        self.lacks_memory |= !is_taken;
-        if is_taken {
-            self.memory.set(self.memory_size + size);
-        }
-        is_taken
-    }
-
-    fn add(&mut self, at: usize, read: &Page) {
-        let (room, it) = (self.room(), &mut self.partitions[at]);
-        let (before, from, mut is_cut) = (it.records.len(), it.next, false);
-        let (shared_before, memory_before) = (it.records.shared_size(), it.records.memory_size());
-        let mut limit = batch::Limit {
-            size: it.size_max.min(before + room),
-            needs_one: self.size == 0 && self.memory.available() > 0,
-        };
-        let (kept, mut parts) = (read.kept_records(), &[][..]);
-        match kept.last().map(|it| it.offsets().end) {
-            Some(end) => {
-                it.next = batch::append_kept(kept, from, limit, it.format, &mut it.records);
-                is_cut = it.next < end;
-            }
-            None => parts = read.parts().expect("the read has validated them"),
-        }
-        for part in parts.iter().filter(|part| part.end() > from) {
-            // After kept records, the main log may start inside a batch. Its offsets would go back.
-            if before > 0 && matches!(part, Part::Batch { offset, .. } if *offset < it.next) {
-                is_cut = true;
-                break;
-            }
-            if bugs::is_on(Bug::FetchSkipsBatch) && part.end() % 100 == 0 && it.next > from {
-                it.next = part.end();
-                continue;
-            }
-            it.next = batch::append(part, it.next, limit, it.format, &mut it.records);
-            (is_cut, limit.needs_one) = (it.next < part.end(), false);
-            if is_cut {
-                break;
-            }
-        }
-        // A kept or decompressed record shows its size only now.
-        if self.size == 0
-            && it.records.len() > SMALL_RECORD_SIZE_MAX
-            && self.budget.is_reserve(self.memory)
-        {
-            (it.records, it.next, is_cut, self.lacks_memory) =
-                (Slices::default(), from, true, true);
-        }
-        let aborted = read.aborted.iter().filter(|marker| marker.offset >= from);
-        let aborted = aborted.map(|it| (it.transaction.first_offset, it.transaction.producer));
-        let aborted =
-            aborted.filter(|it| !bugs::is_on(Bug::FetchOmitsEarlierAbort) || it.0 >= from);
-        it.aborted
-            .extend(aborted.filter(|(first_offset, _)| from.max(*first_offset) < it.next));
-        let offsets = Offsets::of(read);
-        it.set_offsets(offsets);
-        self.size += it.records.len() - before;
-        if it.records.shared_size() > shared_before {
-            it.records.retained_size += read.reply_size();
-        }
-        self.memory_size += it.records.memory_size() - memory_before;
-        self.memory.set(self.memory_size);
-        if is_cut {
-            self.on_full(at);
-        } else if it.next >= offsets.readable_end(self.isolation) {
-            self.cluster
-                .tails()
-                .follow(&it.log, it.source(self.isolation), offsets);
-        }
-    }
-
-    fn on_full(&mut self, at: usize) {
-        let it = &self.partitions[at];
-        let is_own_limit = self.memory.available() / MEMORY_DIVISOR < self.size_max
-            && self.room() < it.size_max.max(self.size);
-        let end = it.offsets.map(|it| it.readable_end(self.isolation));
-        if is_own_limit && it.records.is_empty() && end > Some(it.next) {
-            self.left_out.get_or_insert(it.group);
-        }
-        self.is_final = true;
     }
 }

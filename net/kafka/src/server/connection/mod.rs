@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, BrokerId};
 use kafka_protocol::protocol::StrBytes;
+use ringwood_net::memory::wanted_back;
 use ringwood_net::security::handshake_failure;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
@@ -477,9 +478,16 @@ impl Connection<'_> {
             drop(wait);
             count();
             charge.set(frame.memory_size() + frame.copied.capacity() - frame.copied.len());
-            let size = frame.len();
-            let write = frame.write(&mut writer, ringwood_net::memory::wanted_back());
-            self.transfer(&owner, size, write).await?;
+            let (size, written_size) = (frame.len(), Cell::new(0));
+            let write = frame.write(&mut writer, wanted_back(), &written_size);
+            tokio::select! {
+                biased;
+                result = self.transfer(&owner, size, write) => result?,
+                () = budget.eviction(size, &written_size), if header.key == ApiKey::Fetch => {
+                    broker.counters.stalled_consumers.fetch_add(1, Ordering::Relaxed);
+                    return self.refuse("it left records unread while other consumers waited for memory");
+                }
+            }
             if is_last {
                 return None;
             }

@@ -151,6 +151,8 @@ impl Scrape {
         out.counter("read_disk_bytes", "Bytes read from the disk for readers, including read-ahead.", self.sum(|it| it.counters.read_disk_bytes))?;
         out.counter("read_disk_requests", "Requests to the disk for readers, including read-ahead.", self.sum(|it| it.counters.read_disk_requests))?;
         out.counter("read_copied_bytes", "Bytes that shards copied in memory for readers.", self.sum(|it| it.counters.read_copied_bytes))?;
+        out.counter("read_waits", "Fetches that have waited in line for their turn.", self.sum(|it| it.counters.read_waits))?;
+        out.counter("read_retries", "Fetches that waited in line so long that their clients had to ask again.", self.sum(|it| it.counters.read_retries))?;
         out.counter("read_cache_hit_bytes", "Bytes returned to readers that were in the read cache.", self.sum(|it| it.counters.read_hit_bytes))?;
         out.counter("read_cache_miss_bytes", "Bytes returned to readers after a wait for the disk.", self.sum(|it| it.counters.read_miss_bytes))?;
         out.counter("read_cache_evicted_bytes", "Memory that the read cache has freed to make room.", self.sum(|it| it.read_cache.evicted_bytes))?;
@@ -354,6 +356,8 @@ impl Scrape {
             ("leader", kafka.leader_hints.load(Ordering::Relaxed)),
             ("rack", kafka.rack_hints.load(Ordering::Relaxed)),
         ])?;
+        let count = kafka.stalled_consumers.load(Ordering::Relaxed);
+        out.counter("kafka_stalled_consumers", "Connections that were closed because their unread records held memory that other consumers waited for.", count)?;
         let count = kafka.stalled_offsets.load(Ordering::Relaxed);
         out.counter("kafka_stalled_offsets", "Connections that were closed because a transaction's offsets did not arrive.", count)?;
         out.counter("kafka_added_partitions", "Partitions that the listener has added to transactions for Produce requests.", kafka.added_partitions.load(Ordering::Relaxed))?;
