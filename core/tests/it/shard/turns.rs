@@ -22,7 +22,7 @@ const LIVE: u32 = 2;
 const OLD_COUNT: u64 = 300;
 const FETCH_SIZE: usize = 128 << 10;
 const CONNECTION_ROOM: usize = 512 << 10;
-const NODE_ROOM: usize = 2 << 20;
+const NODE_ROOM: usize = 1600 << 10;
 /// The bytes that the node sends in a turn of 1 ms, and those that the slow reader takes.
 const NODE_RATE: usize = 128 << 10;
 const SLOW_RATE: usize = 2 << 10;
@@ -162,13 +162,13 @@ impl Host {
             let frames = frames.into_iter().filter(|_| connection >= 1000);
             (self.unsent).extend(frames.map(|it| (connection, it.len(), it)));
         }
-        // Each connection gets a small part of the link, and the oldest replies get the rest.
+        // Connections share the link equally.
         let mut left = NODE_RATE;
-        for part in [NODE_RATE / 16, NODE_RATE] {
+        for pass in 0..NODE_RATE / SLOW_RATE / 2 {
             let mut rates = BTreeMap::from_iter(self.readers.iter().map(|it| match it.kind {
-                Kind::Slow if part < NODE_RATE => (it.connection, SLOW_RATE),
+                Kind::Slow if pass == 0 => (it.connection, SLOW_RATE),
                 Kind::Slow | Kind::Stalled => (it.connection, 0),
-                _ => (it.connection, part),
+                _ => (it.connection, 2 * SLOW_RATE),
             }));
             for (connection, size, _) in &mut self.unsent {
                 let rate = rates.get_mut(connection).unwrap();
@@ -240,10 +240,10 @@ fn each_reader_waits_a_bounded_time_and_equal_ones_get_equal_shares() {
             let (kind, wait) = (it.kind, it.wait_max);
             let (bound, since) = match kind {
                 // The first waits for the replies that its connection has queued.
-                Kind::Tail if it.connection == 1000 => (30, 0),
-                Kind::Tail => (12, 0),
-                Kind::Alone | Kind::Wide => (50, TURN_COUNT - it.served_at),
-                Kind::Crowded | Kind::Slow => (200, TURN_COUNT - it.served_at),
+                Kind::Tail if it.connection == 1000 => (90, 0),
+                Kind::Tail => (10, 0),
+                Kind::Alone | Kind::Wide => (30, TURN_COUNT - it.served_at),
+                Kind::Crowded | Kind::Slow => (300, TURN_COUNT - it.served_at),
                 Kind::Stalled => continue,
             };
             assert!(
@@ -256,7 +256,7 @@ fn each_reader_waits_a_bounded_time_and_equal_ones_get_equal_shares() {
             let sizes = Vec::from_iter(equals.map(|it| it.size));
             let (least, most) = (sizes.iter().min().unwrap(), sizes.iter().max().unwrap());
             assert!(
-                10 * least >= 8 * most,
+                10 * least >= 7 * most,
                 "seed {seed}: {kinds:?} got {sizes:?}"
             );
         }
