@@ -37,7 +37,7 @@ use std::ops::Range;
 
 pub use self::append::Append;
 pub use self::cleaner::{Cleaner, Policy};
-pub use self::reader::{Kept, View, find_time, read, start, trim};
+pub use self::reader::{Kept, View, find_time, interrupt_trims, read, start, trim};
 pub use self::records::{Headers, Record, Records};
 pub use self::restore::Restoration;
 use crate::client::StoredMessage;
@@ -92,6 +92,16 @@ pub trait Logs {
     async fn extents(&self, from: u64, size: u32) -> Result<Vec<Extent>, Error<Self::Cause>>;
 
     async fn trim(&self, before: u64) -> Result<(), Error<Self::Cause>>;
+
+    /// Like `trim`, unless the main log has a higher fencing token than the caller.
+    async fn trim_fenced(&self, before: u64) -> Result<(), Error<Self::Cause>> {
+        self.trim(before).await
+    }
+
+    /// Fails if the main log has a higher fencing token than the caller, by a linearizable read.
+    async fn check_token(&self) -> Result<(), Error<Self::Cause>> {
+        Ok(())
+    }
 
     /// The kept log's end, read linearizably.
     async fn kept_end(&self) -> Result<u64, Error<Self::Cause>>;

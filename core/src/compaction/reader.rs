@@ -205,23 +205,47 @@ pub async fn find_time<L: Logs>(
 }
 
 /// Discards the records below `before`, which the main log must have reached. Returns the log's start.
+///
+/// Only the main log has a fencing token, so a trim of kept records checks it between loading the manifest and
+/// replacing it. A later fence [interrupts](interrupt_trims) that.
 pub async fn trim<L: Logs>(logs: &L, before: u64) -> Result<u64, Error<L::Cause>> {
     retry!(async {
         let (mut kept, offsets) = Snapshot::load_checked(logs).await?;
-        if before < offsets.stored.start && kept.needs_salvage(logs, offsets.stored.start) {
+        let (first, known_start) = (offsets.stored.start, kept.manifest.start);
+        if before < first && kept.needs_salvage(logs, first) {
             return Err(Error::Overtaken);
         } else if before > kept.manifest.end {
             // This frees both logs without an append, which a full disk would refuse.
-            logs.trim(before).await?;
+            if before > first {
+                logs.trim_fenced(before).await?;
+            }
             logs.trim_kept(kept.at.unwrap_or(0)).await?;
+        } else if before > known_start && first <= kept.manifest.end {
+            logs.check_token().await?;
         }
-        let known_start = kept.manifest.start;
-        kept.manifest.follow_trim(offsets.stored.start);
+        kept.manifest.follow_trim(first);
         kept.manifest.raise_start(before);
         if kept.manifest.start > known_start {
             kept.commit(logs).await?;
         }
         kept.manifest.release(logs).await?;
         Ok(kept.manifest.start)
+    })
+}
+
+/// Completes a fence of the main log. It moves the kept log's end, so that a [`trim`] that has checked its token
+/// already must start again.
+pub async fn interrupt_trims<L: Logs>(logs: &L) -> Result<(), Error<L::Cause>> {
+    retry!(async {
+        let (mut kept, offsets) = Snapshot::load_checked(logs).await?;
+        // Otherwise every trim goes through the main log.
+        if kept.manifest.start < kept.manifest.end && offsets.stored.start <= kept.manifest.end {
+            return match kept.commit(logs).await {
+                // Another writer has moved it.
+                Err(Error::Overtaken) if logs.kept_end().await? > kept.end => Ok(()),
+                result => result,
+            };
+        }
+        Ok(())
     })
 }

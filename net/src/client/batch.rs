@@ -136,12 +136,20 @@ impl Client {
     }
 
     /// Raises a log's fencing token without a record. On success, no append with a lower token can
-    /// commit after the log's present end.
+    /// commit after the log's present end, and no such [trim](Self::trim) can take effect.
     ///
     /// # Errors
     /// [`AppendError::StaleToken`] if the log's token is higher. Token 0 changes nothing, and so reads
     /// the current one.
     pub async fn fence(&self, log: &str, token: u64) -> Result<(), AppendError> {
+        self.raise_token(log, token).await?;
+        match self.group(log).and_then(|id| self.compacted(log, id)) {
+            Some(compacted) if token > 0 => Box::pin(compacted.interrupt_trims()).await,
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) async fn raise_token(&self, log: &str, token: u64) -> Result<(), AppendError> {
         let mut options = Options::default();
         (options.conditions.operation, options.conditions.token) = (Operation::Fence, token);
         let first = self

@@ -14,7 +14,8 @@ impl Client {
     /// higher if it was already trimmed further.
     ///
     /// If the handle has a [fencing token](Self::with_token), the trim cannot take effect after a higher one.
-    /// In a compacted log, and below feature level 5, the token is only checked as the trim begins.
+    /// In a compacted log, that must be set with [`fence`](Self::fence), by a user who may trim. Below feature
+    /// level 5, the token is only checked as the trim begins.
     ///
     /// # Errors
     /// [`FetchError::BeyondEnd`] if `before` is past the committed end, or [`FetchError::StaleToken`]. Retries until
@@ -46,18 +47,26 @@ impl Client {
             };
         self.handle.fences_trims.store(is_sent, Ordering::Relaxed);
         if !is_sent || self.has_kept_log(log) {
-            let read = tokio::time::timeout(self.shared().calls.timeout, self.fence(log, 0));
-            match read.await.map_err(|_| FetchError::TimedOut)? {
-                Err(AppendError::StaleToken { current }) if current > self.token => {
-                    return Err(FetchError::StaleToken);
-                }
-                Ok(()) | Err(AppendError::StaleToken { .. } | AppendError::NotUpgraded) => {}
-                Err(AppendError::Denied) => return Err(FetchError::Denied),
-                // A read names the cause.
-                Err(_) => return self.end_offset(log).await.and(Err(FetchError::TimedOut)),
-            }
+            self.check_token(log).await?;
         }
         Ok(if is_sent { self.token } else { 0 })
+    }
+
+    /// Fails if this handle has a token, and the log a higher one.
+    pub(super) async fn check_token(&self, log: &str) -> Result<(), FetchError> {
+        if self.token == 0 {
+            return Ok(());
+        }
+        let read = tokio::time::timeout(self.shared().calls.timeout, self.raise_token(log, 0));
+        match read.await.map_err(|_| FetchError::TimedOut)? {
+            Err(AppendError::StaleToken { current }) if current > self.token => {
+                Err(FetchError::StaleToken)
+            }
+            Ok(()) | Err(AppendError::StaleToken { .. } | AppendError::NotUpgraded) => Ok(()),
+            Err(AppendError::Denied) => Err(FetchError::Denied),
+            // A read names the cause.
+            Err(_) => self.end_offset(log).await.and(Err(FetchError::TimedOut)),
+        }
     }
 
     pub(super) async fn trim_group(&self, group: GroupId, before: u64) -> Result<u64, FetchError> {

@@ -6,7 +6,7 @@ use ringwood_core::client::{Fragments, Isolation};
 use ringwood_core::compaction::{self, Append, Error, Extent, Logs, Offsets};
 use ringwood_core::id::GroupId;
 use ringwood_core::log::block::Block;
-use ringwood_core::topology::{era_of, kept_name};
+use ringwood_core::topology::{era_of, kept_name, main_name};
 
 use super::ReadRequest;
 use super::bounds::PAST_END;
@@ -91,6 +91,15 @@ impl Compacted {
         if start >= before { Ok(start) } else { result }
     }
 
+    /// See [`compaction::interrupt_trims`].
+    pub(in crate::client) async fn interrupt_trims(&self) -> Result<(), AppendError> {
+        match self.finish(compaction::interrupt_trims(self)).await {
+            // A user who may not trim the log may still fence its appends, and so may one whose kept log is damaged.
+            Ok(()) | Err(FetchError::Denied | FetchError::Damaged) => Ok(()),
+            Err(_) => Err(AppendError::Unknown(None)),
+        }
+    }
+
     /// Limits a procedure, which starts again whenever the cleaner overtakes it.
     pub(super) async fn finish<T>(
         &self,
@@ -163,8 +172,23 @@ impl Logs for Compacted {
     }
 
     async fn trim(&self, before: u64) -> Outcome<()> {
+        // This only frees what a manifest has replaced, which a fenced writer may do too.
+        let trimmed = self
+            .client
+            .with_token(0)
+            .trim_group(self.main, before)
+            .await;
+        trimmed.map(drop).map_err(failed)
+    }
+
+    async fn trim_fenced(&self, before: u64) -> Outcome<()> {
         let trimmed = self.client.trim_group(self.main, before).await;
         trimmed.map(drop).map_err(failed)
+    }
+
+    async fn check_token(&self) -> Outcome<()> {
+        let log = main_name(&self.kept_name).expect("the name of a kept log");
+        self.client.check_token(log).await.map_err(failed)
     }
 
     async fn kept_end(&self) -> Outcome<u64> {
