@@ -4,6 +4,7 @@
 //! record takes a short lock and a copy into its batch. The driver is woken only when a log's queue was idle.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -35,6 +36,8 @@ use crate::threading::lock;
 
 /// Overhead charged per submission, so that empty records also count against the queue limit.
 const RECORD_COST: usize = 60;
+/// A client remembers the failed appends to this many names that have no log.
+const MISSED_COUNT_MAX: usize = 1 << 20;
 
 /// What is submitted for one append.
 pub(super) enum Content<'a> {
@@ -271,10 +274,6 @@ impl<T> Drop for Asked<T> {
     }
 }
 
-fn short_hash(name: &str) -> u32 {
-    ringwood_core::frame::sum::crc32c(name.as_bytes()) >> 12
-}
-
 /// What the driver has not seen yet.
 #[derive(Debug, Default)]
 struct Inbox {
@@ -303,8 +302,10 @@ pub(super) struct Shared {
     cluster: RwLock<Arc<Cluster>>,
     settings: Mutex<BTreeMap<NodeId, Settings>>,
     room: Room,
-    /// Hashes of the names that had no log at an append, until a flush reports that. A short hash bounds the set.
-    missed: Mutex<BTreeMap<u32, AppendError>>,
+    /// The names that had no log at an append, until a flush reports that or the log's queue takes it over.
+    missed: Mutex<BTreeMap<u64, AppendError>>,
+    /// For those names. Its 64 bits and its random key rule out collisions in practice.
+    hasher: RandomState,
     /// With `stops_on_failure`, those names in full. Their logs take no record.
     stopped: Mutex<HashMap<String, AppendError>>,
     stops_on_failure: bool,
@@ -329,6 +330,7 @@ impl Shared {
             settings: Mutex::default(),
             cluster: RwLock::new(Arc::new(cluster)),
             missed: Mutex::default(),
+            hasher: RandomState::new(),
             stopped: Mutex::default(),
             room: Room::new(queue_bytes),
             stops_on_failure,
@@ -457,7 +459,11 @@ impl Shared {
         let logs = self.logs.read().unwrap_or_else(PoisonError::into_inner);
         logs.get(name).cloned().ok_or_else(|| {
             let error = AppendError::NotCommitted(reason);
-            lock(&self.missed).entry(short_hash(name)).or_insert(error);
+            let mut missed = lock(&self.missed);
+            if missed.len() == MISSED_COUNT_MAX {
+                missed.pop_first();
+            }
+            missed.entry(self.hasher.hash_one(name)).or_insert(error);
             if self.stops_on_failure {
                 lock(&self.stopped).entry(name.into()).or_insert(error);
             }
@@ -465,17 +471,19 @@ impl Shared {
         })
     }
 
+    fn take_missed(&self, name: &str) -> Option<AppendError> {
+        lock(&self.missed).remove(&self.hasher.hash_one(name))
+    }
+
     pub(super) async fn flush(&self, name: &str) -> Result<(), AppendError> {
         let unknown = AppendError::NotCommitted(NotCommittedReason::UnknownLog);
-        let missed = || lock(&self.missed).remove(&short_hash(name));
-        let queue = &self.log(name).ok_or_else(|| missed().unwrap_or(unknown))?;
+        let queue = &(self.log(name)).ok_or_else(|| self.take_missed(name).unwrap_or(unknown))?;
         let last = lock(&queue.batches).last_number;
         loop {
             let settled = {
                 let mut batches = lock(&queue.batches);
                 if batches.unsettled.front().is_none_or(|it| *it > last) {
-                    let failure = missed().or(batches.failure.take());
-                    return failure.map_or(Ok(()), Err);
+                    return batches.failure.take().map_or(Ok(()), Err);
                 }
                 batches.is_watched = true;
                 queue.settled.notified()
@@ -584,6 +592,7 @@ impl Shared {
             if !logs.contains_key(&log.name) {
                 let queue = LogQueue::new(log.group);
                 lock(&queue.batches).stopped_by = lock(&self.stopped).get(&log.name).copied();
+                lock(&queue.batches).failure = self.take_missed(&log.name);
                 logs.insert(log.name.clone(), Arc::new(queue));
             }
         }

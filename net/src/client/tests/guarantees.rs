@@ -68,3 +68,15 @@ async fn a_tail_continues_across_blocks_without_records() {
         cluster.log.lock().unwrap().skip_block();
     }
 }
+
+#[tokio::test]
+async fn a_flush_reports_no_failure_of_another_name() {
+    let cluster = Cluster::start(&[Behaviour::Leads]).await;
+    let client = connect(&cluster, 0).await;
+    let hash = |name: &str| ringwood_core::frame::sum::crc32c(name.as_bytes()) >> 12;
+    let (mut names, own) = ((0..).map(|it| format!("other-{it}")), hash("log-0"));
+    let similar = names.find(|it| hash(it) == own).unwrap();
+    assert_eq!(client.append(&similar, "lost").await.offset(), None);
+    drop(client.enqueue("log-0", "stored").await);
+    assert_eq!(client.log("log-0").flush().await, Ok(()));
+}
