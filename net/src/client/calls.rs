@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 use thiserror::Error;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
@@ -33,6 +33,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Writes in progress. With many more, they would push each other out of the catalog's window of
 /// decisions, and have to start again.
 const WRITE_COUNT_MAX: usize = 512;
+/// Changes in progress. A node commits one at a time, so more would only use up their timeouts there.
+const CHANGE_COUNT_MAX: usize = 4;
+/// Changes stop waiting for each other if none has been answered for this long.
+const CHANGE_STALL: Duration = Duration::from_secs(3);
 /// Connections for long polls to one node. When full, they take over half of its memory for calls.
 const POLL_CHANNEL_COUNT_MAX: usize = 16;
 
@@ -85,6 +89,9 @@ struct Nodes {
 pub(super) struct Calls {
     nodes: Mutex<Nodes>,
     writes: Semaphore,
+    changes: Semaphore,
+    /// The changes that the catalog has made or refused.
+    changed_count: AtomicU64,
     is_closed: AtomicBool,
     closing: Notify,
     /// Where all of the client's tasks run.
@@ -99,6 +106,8 @@ impl Calls {
         Self {
             nodes: Mutex::default(),
             writes: Semaphore::new(WRITE_COUNT_MAX),
+            changes: Semaphore::new(CHANGE_COUNT_MAX),
+            changed_count: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             closing: Notify::new(),
             runtime: Handle::current(),
@@ -180,7 +189,30 @@ impl Calls {
         hedge: Duration,
         decode: Decoder,
     ) -> BoxFuture<'_, Result<AnyReply, CatalogError>> {
-        Box::pin(self.ask_nodes(request, hedge, decode))
+        Box::pin(async move {
+            if !matches!(request, Request::Apply { .. }) {
+                return self.ask_nodes(request, hedge, decode).await;
+            }
+            let _turn = self.unless_closed(self.await_turn()).await?;
+            let result = self.ask_nodes(request, hedge, decode).await;
+            if matches!(result, Ok(_) | Err(CatalogError::Refused(_))) {
+                self.changed_count.fetch_add(1, Ordering::Relaxed);
+            }
+            result
+        })
+    }
+
+    /// Waits behind this client's other changes, as long as they advance. A change's timeout starts afterwards.
+    async fn await_turn(&self) -> Option<SemaphorePermit<'_>> {
+        let mut turn = std::pin::pin!(self.changes.acquire());
+        loop {
+            let count = self.changed_count.load(Ordering::Relaxed);
+            match timeout(CHANGE_STALL, &mut turn).await {
+                Ok(turn) => return turn.ok(),
+                Err(_) if self.changed_count.load(Ordering::Relaxed) == count => return None,
+                Err(_) => {}
+            }
+        }
     }
 
     async fn ask_nodes(

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use ringwood_core::catalog::call::{Accepted, CallError, Local};
 use ringwood_core::catalog::request::{Guard, Intent, Prepared, verdict};
 use ringwood_core::catalog::{Change, Health, Outcome, Plan, Refusal};
-use ringwood_core::id::NodeId;
+use ringwood_core::id::{Nanos, NodeId};
 use ringwood_core::lease::{Answer, Command};
 use ringwood_core::topology::{CATALOG, Level};
+use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 
 use super::{Control, TIMEOUT};
@@ -123,8 +124,7 @@ impl Control {
         self.catch_up().await?;
         Box::pin(self.check_archive(change, false)).await?;
         let health = self.health(Some(change)).await;
-        let busy = |_| CallError::Unavailable("the node is busy with other changes".into());
-        let _planning = timeout(TIMEOUT, self.planning.lock()).await.map_err(busy)?;
+        let _planning = self.await_turn(guard).await?;
         let intent = Intent::Change(change, &health, if_version);
         let (plan, outcome) = self.write(author, id, guard, intent).await?;
         let operation = match outcome {
@@ -132,6 +132,22 @@ impl Control {
             _ => None,
         };
         Ok(Accepted::new(plan, operation, self.revision()))
+    }
+
+    /// Waits behind the other changes while they advance, and while the caller can still get a definite answer.
+    async fn await_turn(&self, guard: Guard) -> Result<MutexGuard<'_, ()>, CallError> {
+        let mut turn = std::pin::pin!(self.planning.lock());
+        loop {
+            let revision = self.revision();
+            if let Ok(turn) = timeout(TIMEOUT, &mut turn).await {
+                return Ok(turn);
+            }
+            let answered_by = clock::now().after(Nanos(2 * TIMEOUT.as_nanos() as u64));
+            if self.revision() == revision || guard.check_deadline(answered_by).is_err() {
+                let cause = "the node is busy with other changes";
+                return Err(CallError::Unavailable(cause.into()));
+            }
+        }
     }
 
     pub(super) async fn lease(
