@@ -84,7 +84,7 @@ mod threading;
 mod transport;
 
 pub use client::log::{Log, Record};
-pub use client::{Batch, Client};
+pub use client::{Batch, Client, Start};
 pub use config::{JoinError, Layout, VoterAddress, init, init_sharded, join};
 pub use control::leadership::{Leadership, LeadershipWatch};
 pub use failure::{NodeFailure, StartError};

@@ -134,6 +134,10 @@ impl Effects {
         self.list.is_empty()
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.list.len()
+    }
+
     pub(super) fn push(&mut self, effect: Effect) {
         self.list.push_back((effect, None));
     }

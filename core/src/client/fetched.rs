@@ -7,9 +7,9 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::{Fragments, Message, Outline};
+use super::{Extent, Fragments, Message, Outline};
 use crate::InlineVec;
-use crate::id::{GroupId, Index, Offset};
+use crate::id::{GroupId, Index, Nanos, Offset};
 use crate::log::block::Block;
 use crate::log::block::batch::Batch;
 use crate::log::block::builder::block_size;
@@ -64,6 +64,8 @@ pub struct FetchedBlocks {
     pub(super) is_verified: bool,
     /// The joined [`fragments`](Self::fragments). Without them, a stub's records cannot be read.
     pub body: Option<Bytes>,
+    /// See [`Client::round_trip`](super::Client::round_trip). The driver sets it.
+    pub round_trip: Nanos,
     /// Offset after the last committed record.
     pub end_offset: Offset,
     /// Offset of the oldest record kept.
@@ -76,6 +78,7 @@ impl From<Fetched> for FetchedBlocks {
             slices: InlineVec::from_iter([fetched.blocks]),
             is_verified: false,
             body: None,
+            round_trip: Nanos(0),
             end_offset: fetched.end_offset,
             first_offset: fetched.first_offset,
         }
@@ -87,6 +90,21 @@ impl FetchedBlocks {
     #[must_use]
     pub fn size(&self) -> usize {
         self.slices.iter().map(Bytes::len).sum()
+    }
+
+    /// `None` without records. Reads headers only.
+    #[must_use]
+    pub fn extent(&self) -> Option<Extent> {
+        let headers = self.slices.iter().flat_map(|slice| headers(slice));
+        let mut headers = headers.filter(|it| it.record_count > 0);
+        let first = headers.next()?;
+        let end = headers
+            .last()
+            .map_or(first.next_offset(), |it| it.next_offset());
+        (first.first_offset < end).then(|| Extent {
+            offsets: first.first_offset.0..end.0,
+            size: self.size() as u64,
+        })
     }
 
     /// Copies the blocks if they are slices of a shard's cache.
@@ -542,6 +560,7 @@ mod tests {
             slices: InlineVec::from_iter([block(GROUP, 10).into(), changed.into()]),
             is_verified: true,
             body: None,
+            round_trip: Nanos(0),
             end_offset: Offset(14),
             first_offset: Offset(0),
         };

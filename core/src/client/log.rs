@@ -275,7 +275,7 @@ impl Log {
             AppendError::NotCommitted(NotCommittedReason::UnknownLog),
             effects,
         );
-        self.requests.on_unknown(effects);
+        self.requests.fail_all(AskError::UnknownLog, effects);
     }
 
     /// A node has denied a probe, which any grant allows.
@@ -284,7 +284,7 @@ impl Log {
         self.producer.on_denied(effects);
         self.direct
             .fail_while(|_| true, AppendError::Denied, effects);
-        self.requests.deny(|_| true, effects);
+        self.requests.deny_all(effects);
     }
 
     /// Handles a probe reply, which gives the node's role in this log.
@@ -345,6 +345,6 @@ impl Log {
             AppendError::NotCommitted(NotCommittedReason::Stopping),
             effects,
         );
-        self.requests.stop(effects);
+        self.requests.fail_all(AskError::Stopped, effects);
     }
 }

@@ -28,7 +28,9 @@ mod isolation;
 mod large;
 mod log;
 mod outcome;
+mod pending;
 mod produce;
+mod read_ahead;
 mod receipt;
 mod records;
 mod replies;
@@ -67,6 +69,8 @@ pub use isolation::{Hidden, Outline};
 pub use large::Fragments;
 pub use outcome::Outcome;
 pub use produce::{AGE_SPREAD_MAX, Identity, SEALED_SIZE_SOFT_MAX};
+#[doc(hidden)]
+pub use read_ahead::{Extent, ReadAhead};
 pub use receipt::{InvalidReceipt, Receipt, Resolution};
 pub use records::{RecordTooLarge, Records, RecordsBuilder};
 pub use requests::{AskError, FetchRequest};
@@ -523,6 +527,14 @@ impl Client {
             Some(group) => self.log(group).requests.cancel(token),
             None => self.surveys.retain(|it| !it.is(token)),
         }
+    }
+
+    /// The shortest time in which a log's leader has answered a fetch; zero if that is not known.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn round_trip(&self, group: GroupId) -> Nanos {
+        let leader = self.logs.get(&group).and_then(|it| it.requests.leader);
+        leader.map_or(Nanos(0), |it| self.rpc.round_trip(it))
     }
 
     /// Makes a fetch end, and not wait, if its records have yet to come from the archive.

@@ -8,7 +8,7 @@ use super::retry::RoleReport;
 use super::rpc::Purpose;
 use super::sealed::Reply;
 use super::session::read_refused;
-use super::{Client, Effect, Effects, LinkFault};
+use super::{AppendError, Client, Effect, Effects, LinkFault};
 use crate::frame::client::{ArchivedAppendReply, ArchivedFetchReply, Status};
 use crate::frame::code::FetchOutcome;
 use crate::frame::greeting::{Refused, Welcome};
@@ -206,7 +206,7 @@ impl Client {
                 // The newer metadata may name a kept log, which has the records.
                 let is_trimmed = body.outcome == FetchOutcome::Trimmed.code();
                 let advice = match is_trimmed && self.session.is_outdated() {
-                    true => requests.repeat(now, connection, token),
+                    true => requests.repeat(now, connection, token, effects),
                     false => {
                         requests.on_fetch_reply(now, connection, token, body, payload, effects)?
                     }
@@ -241,7 +241,7 @@ impl Client {
                 self.logs
                     .get_mut(&group)?
                     .requests
-                    .deny(|it| it == token, effects);
+                    .refuse(token, AppendError::Denied, effects);
                 group
             }
             Some(Purpose::Probe(group)) => {

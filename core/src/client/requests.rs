@@ -10,12 +10,13 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::AppendError;
 use super::effects::{Effect, Effects};
 use super::fetched::Fetched;
 use super::log::BUSY_SPAN;
+use super::pending::{Key, List, Pending};
 use super::produce::Advice;
 use super::rpc::{Purpose, Rpc};
+use super::{AppendError, earlier};
 use crate::frame::client::{
     ArchivedFetchReply, ArchivedTransferReply, ArchivedTrimReply, Fetch, Transfer, TrimRequest,
 };
@@ -143,10 +144,6 @@ pub(super) enum RequestKind {
 }
 
 impl RequestKind {
-    fn end(&self, token: u64, error: AskError, effects: &mut Effects) {
-        effects.push(self.failed(token, error));
-    }
-
     fn failed(&self, token: u64, error: AskError) -> Effect {
         match self {
             Self::Fetch(..) => Effect::Fetched {
@@ -166,8 +163,8 @@ impl RequestKind {
 }
 
 #[derive(Debug)]
-struct Request {
-    token: u64,
+pub(super) struct Request {
+    pub(super) key: Key,
     kind: RequestKind,
     /// Until when a fetch waits at the log's end.
     wait_until: Nanos,
@@ -206,11 +203,43 @@ struct LostBlocks {
 }
 
 impl Request {
+    fn token(&self) -> u64 {
+        self.key.0
+    }
+
+    /// Its entries in the index.
+    pub(super) fn lists(&self) -> impl Iterator<Item = (List, Nanos)> + use<> {
+        let due = self.current.map(|it| it.due);
+        let overdue = due.map_or(self.deadline, |it| it.after(REPLY_TIMEOUT));
+        let state = match (due, self.needs_leader()) {
+            (Some(due), true) => Some((List::Due, due)),
+            (Some(_), false) => None,
+            (None, true) => Some((List::ForLeader, self.not_before)),
+            (None, false) => Some((List::ForAny, self.not_before)),
+        };
+        let lost = self.lost_blocks.as_ref().map(|it| match due {
+            Some(_) => (List::Lost, overdue),
+            None => (
+                List::Lost,
+                self.not_before.max(it.tried_at.after(REPAIR_PAUSE)),
+            ),
+        });
+        let expiring = Some((List::Expiring, overdue.min(self.deadline)));
+        let redirected = self.is_redirected.then_some((List::Redirected, Nanos(0)));
+        [expiring, state, lost, redirected].into_iter().flatten()
+    }
+
     /// [`AskError`] cannot grow, so the cause of a timeout accompanies the effect.
     fn fail(&self, error: AskError, effects: &mut Effects) {
         let cause = AppendError::NotCommitted(NotCommittedReason::Overloaded);
         let cause = (self.is_unavailable && error == AskError::TimedOut).then_some(cause);
-        effects.push_with_error(self.kind.failed(self.token, error), cause);
+        effects.push_with_error(self.kind.failed(self.token(), error), cause);
+    }
+
+    /// Ends it for a cause that [`AskError`] lacks.
+    fn refuse(&self, cause: AppendError, effects: &mut Effects) {
+        let effect = self.kind.failed(self.token(), AskError::UnknownLog);
+        effects.push_with_error(effect, Some(cause));
     }
 
     /// Gives a fetch more time while its reply may be queued behind those that arrive. A node answers every
@@ -227,6 +256,8 @@ impl Request {
     }
 
     fn needs_leader(&self) -> bool {
+        #[cfg(test)]
+        super::tests::VISIT_COUNT.set(super::tests::VISIT_COUNT.get() + 1);
         let any = matches!(self.kind, RequestKind::Fetch(fetch, ..) if fetch.mode == ReadMode::AnyReplica);
         !any && self.lost_blocks.is_none()
     }
@@ -254,14 +285,17 @@ struct Attempt {
 /// The pending requests to one log.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    list: Vec<Request>,
+    pending: Pending,
+    pushed_count: u64,
+    /// The connection of the attempts that need the leader.
+    pub(super) leader: Option<ConnectionId>,
     /// Round-robin counter for requests that any replica may serve.
     turn: usize,
 }
 
 impl Requests {
     pub(super) fn is_empty(&self) -> bool {
-        self.list.is_empty()
+        self.pending.is_empty()
     }
 
     pub(super) fn push(&mut self, now: Nanos, token: u64, kind: RequestKind, timeout: Nanos) {
@@ -269,8 +303,9 @@ impl Requests {
             RequestKind::Fetch(fetch, ..) => fetch.wait,
             RequestKind::Transfer { .. } | RequestKind::Trim { .. } => Nanos(0),
         };
-        self.list.push(Request {
-            token,
+        self.pushed_count += 1;
+        self.pending.put(Box::new(Request {
+            key: (token, self.pushed_count),
             kind,
             wait_until: now.after(wait),
             deadline: now.after(wait).after(timeout),
@@ -284,62 +319,56 @@ impl Requests {
             is_unavailable: false,
             fails_fast: false,
             is_redirected: false,
-        });
+        }));
     }
 
     pub(super) fn fail_fast(&mut self, token: u64) {
-        let request = self.list.iter_mut().rfind(|it| it.token == token);
-        request.into_iter().for_each(|it| it.fails_fast = true);
+        if let Some(mut request) = self.pending.take_token(token, |_| true) {
+            request.fails_fast = true;
+            self.pending.put(request);
+        }
     }
 
     pub(super) fn cancel(&mut self, token: u64) {
-        self.list.retain(|it| it.token != token);
+        self.pending.take_token(token, |_| true);
     }
 
     /// Whether the preferred node may be unable to serve a request.
     pub(super) fn needs_other_nodes(&self) -> bool {
-        self.needs_all_nodes() || self.list.iter().any(|it| it.is_redirected)
+        self.needs_all_nodes() || self.pending.has(List::Redirected)
     }
 
     /// Whether an unsent request can go to any replica.
     pub(super) fn wants_any(&self) -> bool {
-        let any = |pending: &Request| pending.current.is_none() && !pending.needs_leader();
-        self.list.iter().any(any)
+        self.pending.has(List::ForAny)
     }
 
     /// Whether a fetch is searching the replicas for blocks that one node has lost.
     pub(super) fn needs_all_nodes(&self) -> bool {
-        self.list
-            .iter()
-            .any(|pending| pending.lost_blocks.is_some())
+        self.pending.has(List::Lost)
     }
 
     /// Whether a request needs the leader.
     pub(super) fn wants_leader(&self) -> bool {
-        self.list.iter().any(|pending| pending.needs_leader())
+        self.pending.has(List::Due) || self.pending.has(List::ForLeader)
     }
 
     /// Marks requests that were sent to a former leader for resending.
     pub(super) fn retarget(&mut self, leader: ConnectionId) {
-        for pending in &mut self.list {
-            if pending.needs_leader()
-                && pending
-                    .current
-                    .is_some_and(|attempt| attempt.connection != leader)
-            {
-                pending.current = None;
-            }
+        if let Some(former) = self.leader.replace(leader).filter(|it| *it != leader) {
+            self.abandon_attempts(List::Due, former);
         }
     }
 
     pub(super) fn on_closed(&mut self, lost: ConnectionId) {
-        for pending in &mut self.list {
-            if pending
-                .current
-                .is_some_and(|attempt| attempt.connection == lost)
-            {
-                pending.current = None;
-            }
+        self.abandon_attempts(List::Expiring, lost);
+    }
+
+    fn abandon_attempts(&mut self, list: List, connection: ConnectionId) {
+        for key in self.pending.until(list, Nanos(u64::MAX)) {
+            let mut pending = self.pending.take(key);
+            pending.current.take_if(|it| it.connection == connection);
+            self.pending.put(pending);
         }
     }
 
@@ -353,10 +382,10 @@ impl Requests {
         rpc: &mut Rpc,
         effects: &mut Effects,
     ) {
-        for pending in &mut self.list {
-            if pending.current.is_some() || pending.not_before > now {
-                continue;
-            }
+        let for_leader = leader.map(|_| self.pending.until(List::ForLeader, now));
+        let for_any = (!any.is_empty()).then(|| self.pending.until(List::ForAny, now));
+        for key in for_leader.into_iter().chain(for_any).flatten() {
+            let mut pending = self.pending.take(key);
             let connection = if pending.needs_leader() {
                 leader
             } else if let Some(lost_blocks) = &mut pending.lost_blocks {
@@ -371,13 +400,14 @@ impl Requests {
                 }
             } else {
                 self.turn = self.turn.wrapping_add(1);
-                (!any.is_empty()).then(|| any[self.turn % any.len()])
+                Some(any[self.turn % any.len()])
             };
             let Some(connection) = connection else {
+                self.pending.put(pending);
                 continue;
             };
             let request = rpc
-                .register(now, connection, Purpose::Request(group, pending.token))
+                .register(now, connection, Purpose::Request(group, pending.token()))
                 .0;
             let group = group.0;
             let mut due = now;
@@ -433,27 +463,44 @@ impl Requests {
                 }
             }
             pending.current = Some(Attempt { connection, due });
+            self.pending.put(pending);
         }
     }
 
-    /// The index of the request with `token`, if its current attempt was sent on `connection`.
-    fn find(&mut self, connection: ConnectionId, token: u64) -> Option<usize> {
-        let found = |pending: &Request| {
-            pending.token == token
-                && pending
-                    .current
-                    .is_some_and(|attempt| attempt.connection == connection)
+    /// Passes a reply to the request with `token`, if its current attempt was sent on `connection`. A request
+    /// that has produced an effect is over.
+    fn on_reply(
+        &mut self,
+        connection: ConnectionId,
+        token: u64,
+        effects: &mut Effects,
+        handle: impl FnOnce(&mut Request, &mut Effects) -> Advice,
+    ) -> Advice {
+        let is_sent = |it: &Request| it.current.is_some_and(|it| it.connection == connection);
+        let Some(mut pending) = self.pending.take_token(token, is_sent) else {
+            return Advice::None;
         };
-        self.list.iter().position(found)
+        (pending.current, pending.unanswered) = (None, None);
+        let count = effects.count();
+        let advice = handle(&mut pending, effects);
+        if effects.count() == count {
+            self.pending.put(pending);
+        }
+        advice
     }
 
     /// Drops the reply to a request, and sends the request again after a pause.
-    pub(super) fn repeat(&mut self, now: Nanos, connection: ConnectionId, token: u64) -> Advice {
-        if let Some(position) = self.find(connection, token) {
-            let pending = &mut self.list[position];
-            (pending.current, pending.not_before) = (None, now.after(RETRY_PAUSE));
-        }
-        Advice::None
+    pub(super) fn repeat(
+        &mut self,
+        now: Nanos,
+        connection: ConnectionId,
+        token: u64,
+        effects: &mut Effects,
+    ) -> Advice {
+        self.on_reply(connection, token, effects, |pending, _| {
+            pending.not_before = now.after(RETRY_PAUSE);
+            Advice::None
+        })
     }
 
     /// Handles a fetch reply. Returns `None` if its outcome code is unknown.
@@ -467,95 +514,97 @@ impl Requests {
         effects: &mut Effects,
     ) -> Option<Advice> {
         let outcome = FetchOutcome::from_code(reply.outcome)?;
-        let Some(position) = self.find(connection, token) else {
-            return Some(Advice::None);
-        };
-        let pending = &mut self.list[position];
-        let served = if pending.needs_leader() {
-            Advice::Serving
-        } else {
-            Advice::None
-        };
-        let end_offset = Offset(reply.end_offset.to_native());
-        let first_offset = Offset(reply.first_offset.to_native());
-        (pending.current, pending.unanswered) = (None, None);
-        let empty_size = match pending.kind {
-            RequestKind::Fetch(_, Isolation::None, _) => 0,
-            _ => Stability::SIZE,
-        };
-        let is_empty = payload.received.size() <= empty_size && outcome == FetchOutcome::Ok;
-        let is_of_archive = reply.retry_after_us == UNAVAILABLE_RETRY_US;
-        pending.is_unavailable = outcome == FetchOutcome::Busy && is_of_archive;
-        let error = match outcome {
-            FetchOutcome::Busy if pending.is_unavailable && pending.fails_fast => {
-                AskError::TimedOut
-            }
-            FetchOutcome::Damaged if is_of_archive && pending.fails_fast => AskError::Damaged,
-            FetchOutcome::Damaged => {
-                pending.on_blocks_lost(now, connection, end_offset);
-                return Some(served);
-            }
-            FetchOutcome::BeyondEnd | FetchOutcome::NotLeader if pending.lost_blocks.is_some() => {
-                pending.on_blocks_lost(now, connection, Offset(0));
-                return Some(served);
-            }
-            FetchOutcome::Ok if is_empty && pending.lost_blocks.is_some() => {
-                pending.on_blocks_lost(now, connection, Offset(0));
-                return Some(served);
-            }
-            FetchOutcome::Ok if is_empty && now < pending.wait_until => {
-                return Some(served);
-            }
-            FetchOutcome::Ok => {
-                let blocks = match payload.shared {
-                    Some(slices) => {
-                        effects.share(token, slices);
-                        Bytes::new()
-                    }
-                    None => payload.received.contiguous().into_owned().into(),
-                };
-                let known = pending
-                    .lost_blocks
-                    .as_ref()
-                    .map(|lost_blocks| lost_blocks.end_offset);
-                let end_offset = known.map_or(end_offset, |known| known.max(end_offset));
-                effects.push(Effect::Fetched {
-                    token,
-                    result: Ok(Fetched {
-                        blocks,
-                        end_offset,
-                        first_offset,
-                    }),
-                });
-                self.list.swap_remove(position);
-                return Some(served);
-            }
-            FetchOutcome::NotLeader => {
-                return Some(if served == Advice::Serving {
-                    Advice::NotLeader
+        Some(
+            self.on_reply(connection, token, effects, |pending, effects| {
+                let served = if pending.needs_leader() {
+                    Advice::Serving
                 } else {
-                    // This replica cannot serve the log yet; try another.
-                    pending.is_redirected = true;
-                    pending.not_before = now.after(RETRY_PAUSE);
                     Advice::None
-                });
-            }
-            // The node is serving other readers, and load alone must not cause a timeout.
-            FetchOutcome::Busy if reply.retry_after_us == IN_LINE_RETRY_US => {
-                pending.deadline = pending.deadline.max(now.after(pending.timeout));
-                return Some(served);
-            }
-            FetchOutcome::Busy => {
-                let wait = Nanos::from_micros(u64::from(reply.retry_after_us.to_native()));
-                pending.not_before = now.after(wait.clamp(RETRY_PAUSE, WAIT_MAX));
-                return Some(served);
-            }
-            FetchOutcome::UnknownLog => AskError::UnknownLog,
-            FetchOutcome::BeyondEnd => AskError::BeyondEnd { end_offset },
-            FetchOutcome::Trimmed => AskError::Trimmed { first_offset },
-        };
-        self.list.swap_remove(position).fail(error, effects);
-        Some(served)
+                };
+                let end_offset = Offset(reply.end_offset.to_native());
+                let first_offset = Offset(reply.first_offset.to_native());
+                let empty_size = match pending.kind {
+                    RequestKind::Fetch(_, Isolation::None, _) => 0,
+                    _ => Stability::SIZE,
+                };
+                let is_empty = payload.received.size() <= empty_size && outcome == FetchOutcome::Ok;
+                let is_of_archive = reply.retry_after_us == UNAVAILABLE_RETRY_US;
+                pending.is_unavailable = outcome == FetchOutcome::Busy && is_of_archive;
+                let error = match outcome {
+                    FetchOutcome::Busy if pending.is_unavailable && pending.fails_fast => {
+                        AskError::TimedOut
+                    }
+                    FetchOutcome::Damaged if is_of_archive && pending.fails_fast => {
+                        AskError::Damaged
+                    }
+                    FetchOutcome::Damaged => {
+                        pending.on_blocks_lost(now, connection, end_offset);
+                        return served;
+                    }
+                    FetchOutcome::BeyondEnd | FetchOutcome::NotLeader
+                        if pending.lost_blocks.is_some() =>
+                    {
+                        pending.on_blocks_lost(now, connection, Offset(0));
+                        return served;
+                    }
+                    FetchOutcome::Ok if is_empty && pending.lost_blocks.is_some() => {
+                        pending.on_blocks_lost(now, connection, Offset(0));
+                        return served;
+                    }
+                    FetchOutcome::Ok if is_empty && now < pending.wait_until => {
+                        return served;
+                    }
+                    FetchOutcome::Ok => {
+                        let blocks = match payload.shared {
+                            Some(slices) => {
+                                effects.share(token, slices);
+                                Bytes::new()
+                            }
+                            None => payload.received.contiguous().into_owned().into(),
+                        };
+                        let known = pending
+                            .lost_blocks
+                            .as_ref()
+                            .map(|lost_blocks| lost_blocks.end_offset);
+                        let end_offset = known.map_or(end_offset, |known| known.max(end_offset));
+                        effects.push(Effect::Fetched {
+                            token,
+                            result: Ok(Fetched {
+                                blocks,
+                                end_offset,
+                                first_offset,
+                            }),
+                        });
+                        return served;
+                    }
+                    FetchOutcome::NotLeader => {
+                        return if served == Advice::Serving {
+                            Advice::NotLeader
+                        } else {
+                            // This replica cannot serve the log yet; try another.
+                            pending.is_redirected = true;
+                            pending.not_before = now.after(RETRY_PAUSE);
+                            Advice::None
+                        };
+                    }
+                    // The node is serving other readers, and load alone must not cause a timeout.
+                    FetchOutcome::Busy if reply.retry_after_us == IN_LINE_RETRY_US => {
+                        pending.deadline = pending.deadline.max(now.after(pending.timeout));
+                        return served;
+                    }
+                    FetchOutcome::Busy => {
+                        let wait = Nanos::from_micros(u64::from(reply.retry_after_us.to_native()));
+                        pending.not_before = now.after(wait.clamp(RETRY_PAUSE, WAIT_MAX));
+                        return served;
+                    }
+                    FetchOutcome::UnknownLog => AskError::UnknownLog,
+                    FetchOutcome::BeyondEnd => AskError::BeyondEnd { end_offset },
+                    FetchOutcome::Trimmed => AskError::Trimmed { first_offset },
+                };
+                pending.fail(error, effects);
+                served
+            }),
+        )
     }
 
     /// Handles a transfer reply. Returns `None` if its outcome code is unknown.
@@ -568,39 +617,36 @@ impl Requests {
         effects: &mut Effects,
     ) -> Option<Advice> {
         let outcome = TransferOutcome::from_code(reply.outcome)?;
-        let Some(position) = self.find(connection, token) else {
-            return Some(Advice::None);
-        };
-        let pending = &mut self.list[position];
-        pending.current = None;
-        let error = match outcome {
-            TransferOutcome::Done => {
-                self.list.swap_remove(position);
-                effects.push(Effect::Transferred {
-                    token,
-                    result: Ok(()),
-                });
-                return Some(Advice::None);
-            }
-            TransferOutcome::Started => {
-                // Poll until a node, eventually the new leader, replies `Done`.
-                pending.is_started = true;
-                pending.not_before = now.after(RETRY_PAUSE);
-                return Some(Advice::None);
-            }
-            TransferOutcome::Busy if pending.is_started => {
-                pending.not_before = now.after(RETRY_PAUSE);
-                return Some(Advice::None);
-            }
-            TransferOutcome::NotLeader => return Some(Advice::NotLeader),
-            TransferOutcome::Busy => AskError::Busy,
-            TransferOutcome::UnknownLog => AskError::UnknownLog,
-            TransferOutcome::NotVoter => AskError::NotVoter,
-            TransferOutcome::TimedOut => AskError::NotTakenOver,
-        };
-        let pending = self.list.swap_remove(position);
-        pending.kind.end(token, error, effects);
-        Some(Advice::None)
+        Some(
+            self.on_reply(connection, token, effects, |pending, effects| {
+                let error = match outcome {
+                    TransferOutcome::Done => {
+                        effects.push(Effect::Transferred {
+                            token,
+                            result: Ok(()),
+                        });
+                        return Advice::None;
+                    }
+                    TransferOutcome::Started => {
+                        // Poll until a node, eventually the new leader, replies `Done`.
+                        pending.is_started = true;
+                        pending.not_before = now.after(RETRY_PAUSE);
+                        return Advice::None;
+                    }
+                    TransferOutcome::Busy if pending.is_started => {
+                        pending.not_before = now.after(RETRY_PAUSE);
+                        return Advice::None;
+                    }
+                    TransferOutcome::NotLeader => return Advice::NotLeader,
+                    TransferOutcome::Busy => AskError::Busy,
+                    TransferOutcome::UnknownLog => AskError::UnknownLog,
+                    TransferOutcome::NotVoter => AskError::NotVoter,
+                    TransferOutcome::TimedOut => AskError::NotTakenOver,
+                };
+                pending.fail(error, effects);
+                Advice::None
+            }),
+        )
     }
 
     /// Handles a trim reply. Returns `None` if its outcome code is unknown.
@@ -615,40 +661,36 @@ impl Requests {
         if reply.outcome == STALE_TOKEN {
             // The reply does not name the log's token.
             let cause = AppendError::NotCommitted(NotCommittedReason::Fenced);
-            self.refuse(|it| it == token, cause, effects);
+            self.refuse(token, cause, effects);
             return Some(Advice::None);
         }
         let outcome = TrimOutcome::from_code(reply.outcome)?;
-        let Some(position) = self.find(connection, token) else {
-            return Some(Advice::None);
-        };
-        let pending = &mut self.list[position];
-        pending.current = None;
+        Some(self.on_reply(connection, token, effects, |pending, effects| {
         let end_offset = Offset(reply.end_offset.to_native());
         let is_reached =
             matches!(pending.kind, RequestKind::Trim { before, .. } if before <= end_offset);
         let result = match outcome {
             TrimOutcome::BeyondEnd if is_reached && !pending.is_within_log => {
                 pending.is_within_log = true;
-                return Some(Advice::Serving);
+                return Advice::Serving;
             }
             // Only a deposed leader has a shorter log. Another copy of the trim may have been applied.
             TrimOutcome::BeyondEnd if pending.is_within_log => {
                 pending.not_before = now.after(RETRY_PAUSE);
-                return Some(Advice::None);
+                return Advice::None;
             }
-            TrimOutcome::NotLeader => return Some(Advice::NotLeader),
+            TrimOutcome::NotLeader => return Advice::NotLeader,
             TrimOutcome::Busy => {
                 pending.not_before = now.after(RETRY_PAUSE);
-                return Some(Advice::Serving);
+                return Advice::Serving;
             }
             TrimOutcome::Done => Ok(Offset(reply.first_offset.to_native())),
             TrimOutcome::UnknownLog => Err(AskError::UnknownLog),
             TrimOutcome::BeyondEnd => Err(AskError::BeyondEnd { end_offset }),
         };
-        self.list.swap_remove(position);
         effects.push(Effect::Trimmed { token, result });
-        Some(Advice::Serving)
+Advice::Serving
+}))
     }
 
     /// Fails the timed-out requests with `reason`, or with `Damaged` if their blocks were reported corrupt.
@@ -660,7 +702,18 @@ impl Requests {
         rpc: &Rpc,
         effects: &mut Effects,
     ) {
-        self.list.retain_mut(|pending| {
+        // Only the oldest attempt decides whether the leader is silent.
+        let mut last = None;
+        while let Some(oldest) = self.pending.first(List::Due, Nanos(0))
+            && oldest.0 < now
+            && last.replace(oldest) != Some(oldest)
+        {
+            let mut pending = self.pending.take(oldest.1);
+            pending.follow_flow(rpc);
+            self.pending.put(pending);
+        }
+        for key in self.pending.until(List::Expiring, now) {
+            let mut pending = self.pending.take(key);
             pending.follow_flow(rpc);
             if let Some(overdue) =
                 (pending.current).take_if(|it| it.due.after(REPLY_TIMEOUT) <= now)
@@ -668,63 +721,43 @@ impl Requests {
             {
                 lost_blocks.tried.push(overdue.connection);
             }
-            let expired = pending.deadline <= now;
-            if expired {
+            if pending.deadline <= now {
                 let lost = pending.lost_blocks.as_ref().map(|_| AskError::Damaged);
                 pending.fail(lost.unwrap_or(reason), effects);
+            } else {
+                self.pending.put(pending);
             }
-            !expired
-        });
-    }
-
-    /// Ends the requests with these tokens as not authorised.
-    pub(super) fn deny(&mut self, is_denied: impl Fn(u64) -> bool, effects: &mut Effects) {
-        self.refuse(is_denied, AppendError::Denied, effects);
-    }
-
-    /// [`AskError`] cannot grow, so the cause accompanies the effect.
-    fn refuse(&mut self, selects: impl Fn(u64) -> bool, cause: AppendError, effects: &mut Effects) {
-        for pending in self.list.extract_if(.., |pending| selects(pending.token)) {
-            let effect = pending.kind.failed(pending.token, AskError::UnknownLog);
-            effects.push_with_error(effect, Some(cause));
         }
     }
 
-    /// Fails all requests because the log does not exist.
-    pub(super) fn on_unknown(&mut self, effects: &mut Effects) {
-        for pending in self.list.drain(..) {
-            pending
-                .kind
-                .end(pending.token, AskError::UnknownLog, effects);
+    /// Ends one request for a cause that [`AskError`] lacks.
+    pub(super) fn refuse(&mut self, token: u64, cause: AppendError, effects: &mut Effects) {
+        if let Some(pending) = self.pending.take_token(token, |_| true) {
+            pending.refuse(cause, effects);
         }
     }
 
-    pub(super) fn stop(&mut self, effects: &mut Effects) {
-        for pending in self.list.drain(..) {
-            pending.kind.end(pending.token, AskError::Stopped, effects);
-        }
+    /// Ends all requests as not authorised.
+    pub(super) fn deny_all(&mut self, effects: &mut Effects) {
+        (self.pending.take_all()).for_each(|it| it.refuse(AppendError::Denied, effects));
+    }
+
+    pub(super) fn fail_all(&mut self, error: AskError, effects: &mut Effects) {
+        (self.pending.take_all()).for_each(|it| it.fail(error, effects));
     }
 
     /// The time of the next retry or timeout.
     pub(super) fn next_timer(&self, now: Nanos) -> Option<Nanos> {
-        let timers = self.list.iter().map(|pending| {
-            let own = match (pending.current, &pending.lost_blocks) {
-                (Some(current), _) => current.due.after(REPLY_TIMEOUT),
-                (None, _) if pending.not_before > now => pending.not_before,
-                (None, Some(lost_blocks)) => lost_blocks.tried_at.after(REPAIR_PAUSE),
-                (None, None) => pending.deadline,
-            };
-            own.min(pending.deadline)
-        });
-        timers.min()
+        let first = |list, from| self.pending.first(list, from).map(|it| it.0);
+        // A request that could be sent already waits for a connection, and not for a time.
+        let later = now.after(Nanos(1));
+        let resend = earlier(first(List::ForLeader, later), first(List::ForAny, later));
+        let expiry = earlier(first(List::Expiring, Nanos(0)), first(List::Lost, later));
+        earlier(resend, expiry)
     }
 
     /// The earliest time at which an outstanding reply from the leader is due.
     pub(super) fn oldest_due(&self) -> Option<Nanos> {
-        let waiting = self.list.iter().filter(|pending| pending.needs_leader());
-        waiting
-            .filter_map(|pending| pending.current)
-            .map(|attempt| attempt.due)
-            .min()
+        self.pending.first(List::Due, Nanos(0)).map(|it| it.0)
     }
 }

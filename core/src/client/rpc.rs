@@ -63,6 +63,8 @@ pub(super) struct Rpc {
     append_count: usize,
     /// The connections with outstanding requests.
     awaiting: Vec<Awaiting>,
+    /// The shortest time in which each connection has answered a fetch.
+    round_trips: IdMap<ConnectionId, Nanos>,
 }
 
 #[derive(Debug)]
@@ -95,6 +97,7 @@ impl Rpc {
             outstanding: IdMap::default(),
             append_count: 0,
             awaiting: Vec::new(),
+            round_trips: IdMap::default(),
         }
     }
 
@@ -228,14 +231,29 @@ impl Rpc {
         });
     }
 
-    /// Records a fetch reply in the connection's flow. Call it before `take_request`.
+    /// Records a fetch reply in the connection's round trip and flow. Call it before `take_request`.
     pub(super) fn on_fetch_reply(&mut self, now: Nanos, request: RequestId) {
-        if let Some(&(connection, Purpose::Request(..), sent_at)) = self.outstanding.get(&request)
+        let Some(&(connection, purpose, sent_at)) = self.outstanding.get(&request) else {
+            return;
+        };
+        let shortest = self
+            .round_trips
+            .entry(connection)
+            .or_insert(Nanos(u64::MAX));
+        *shortest = now.since(sent_at).min(*shortest);
+        if let Purpose::Request(..) = purpose
             && let Some(at) = self.position(connection)
         {
             let flow = &mut self.awaiting[at].flow;
             (flow.heard_at, flow.asked_at) = (now, flow.asked_at.max(sent_at));
         }
+    }
+
+    pub(super) fn round_trip(&self, connection: ConnectionId) -> Nanos {
+        self.round_trips
+            .get(&connection)
+            .copied()
+            .unwrap_or_default()
     }
 
     pub(super) fn flow(&self, connection: ConnectionId) -> Flow {
@@ -294,6 +312,7 @@ impl Rpc {
     pub(super) fn on_closed(&mut self, connection: ConnectionId) {
         self.v2.retain(|it| *it != connection);
         self.v5.retain(|it| *it != connection);
+        self.round_trips.remove(&connection);
         if let Some(at) = self.position(connection) {
             self.awaiting.swap_remove(at);
             let lost = self.outstanding.extract_if(|_, it| it.0 == connection);

@@ -6,13 +6,11 @@ use futures_util::TryStreamExt;
 use ringwood_core::archive::{Builder, Import, ImportError, Imported};
 use ringwood_core::catalog::call::{CallError, Local};
 use ringwood_core::catalog::{Check, Refusal};
-use ringwood_core::client::{Fragments, Isolation};
+use ringwood_core::client::Fragments;
 use ringwood_core::frame::v2::CALL_SIZE_MAX;
-use ringwood_core::id::GroupId;
-use ringwood_core::limits::FETCH_SIZE_MAX;
 use tokio::time::{Instant, sleep};
 
-use super::{CatalogError, Client, FetchError, ReadRequest};
+use super::{CatalogError, Client, FetchError, Pages};
 
 /// The pause while a leader commits, and while it has no room or is not found.
 const COMMIT_PAUSE: Duration = Duration::from_millis(1);
@@ -20,29 +18,26 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 #[doc(hidden)]
 impl Client {
-    /// Adds the log's blocks until the object is full or reaches `end`. After an error, discard the object.
+    /// Adds a log's blocks until the object is full or reaches `end`. After an error, discard the object.
     pub async fn fill_object(
         &self,
-        log: GroupId,
+        pages: &mut Pages,
         object: &mut Builder,
         end: u64,
-        isolation: Isolation,
     ) -> Result<(), FetchError> {
         while object.end() < end {
             let offset = object.end();
-            let request = ReadRequest {
-                isolation,
-                ..ReadRequest::new(offset, FETCH_SIZE_MAX)
-            };
-            let page = self.read_stored(log, request).await?;
+            let page = pages.read(offset, end).await?;
             let blocks = page.blocks()?;
             blocks.first().ok_or(FetchError::Rewound { offset })?;
             for block in &blocks {
                 if object.end() >= end || !object.reserve(block) {
+                    pages.rest = Some(page);
                     return Ok(());
                 }
                 if let Some(mut fragments) = Fragments::of(block) {
-                    let mut replies = std::pin::pin!(self.read_fragments(log, &fragments, request));
+                    let mut replies =
+                        std::pin::pin!(self.read_fragments(pages.log, &fragments, pages.request));
                     while let Some(reply) = replies.try_next().await? {
                         object.push(&fragments.check(&reply).map_err(FetchError::BadBlocks)?);
                     }

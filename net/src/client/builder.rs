@@ -30,6 +30,7 @@ pub struct ClientBuilder {
     append_timeout: Duration,
     request_timeout: Duration,
     queue_bytes: usize,
+    read_ahead_bytes: usize,
     producer: Option<(u64, u16)>,
     stops_on_failure: bool,
     reaches_catalog: bool,
@@ -49,6 +50,7 @@ impl Default for ClientBuilder {
             append_timeout: Duration::from_secs(30),
             request_timeout: Duration::from_secs(5),
             queue_bytes: 8 << 20,
+            read_ahead_bytes: 16 << 20,
             producer: None,
             stops_on_failure: false,
             reaches_catalog: false,
@@ -108,6 +110,15 @@ impl ClientBuilder {
     /// While some logs fill the queue, the others share a reserve of the same size.
     pub fn queue_bytes(mut self, size: usize) -> Self {
         self.queue_bytes = size.clamp(1, Semaphore::MAX_PERMITS);
+        self
+    }
+
+    /// Limit on the bytes that each reader or tail fetches ahead of its caller. The default is 16 MiB.
+    ///
+    /// A reader uses more than one fetch of 1 MiB only while the round trip limits its rate, and then gets up to
+    /// about 40 % of this size per round trip. Below 4 MiB it makes one fetch at a time, and below 1 MiB none ahead.
+    pub fn read_ahead_bytes(mut self, size: usize) -> Self {
+        self.read_ahead_bytes = size;
         self
     }
 
@@ -261,7 +272,7 @@ impl ClientBuilder {
         }
         let shared = Arc::new(shared);
         let (ready, reached) = oneshot::channel();
-        let client = Client::new(Arc::clone(&shared));
+        let client = Client::new(Arc::clone(&shared), self.read_ahead_bytes);
         tokio::spawn(Driver::new(core, shared, ready, self.polling, self.node));
         match tokio::time::timeout(self.request_timeout, reached).await {
             Ok(Ok(result)) => result.map(|()| client),

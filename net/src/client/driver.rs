@@ -40,8 +40,14 @@ const PASS_COUNT: usize = 16;
 /// The recipient of a token's result.
 enum Waiter {
     Batch(Arc<LogQueue>, Box<Filling>),
-    /// With whether the blocks may stay in the node's cache.
-    Fetch(oneshot::Sender<Result<FetchedBlocks, Failed>>, bool),
+    Fetch {
+        answer: oneshot::Sender<Result<FetchedBlocks, Failed>>,
+        group: GroupId,
+        /// The blocks may stay in the node's cache.
+        borrows: bool,
+        /// It waits for records, or belongs to a reader, which could not continue.
+        ends_at_close: bool,
+    },
     Transfer(oneshot::Sender<Result<(), Failed>>),
     Trim(oneshot::Sender<Result<Offset, Failed>>),
     Survey(oneshot::Sender<Vec<NodeReport>>),
@@ -136,6 +142,17 @@ impl Driver {
                 Command::Close { ended } => {
                     self.closing = true;
                     self.ended.extend(ended);
+                    self.waiters.retain(|token, waiter| match waiter {
+                        Waiter::Fetch {
+                            group,
+                            ends_at_close: true,
+                            ..
+                        } => {
+                            self.core.cancel(Some(*group), *token);
+                            false
+                        }
+                        _ => true,
+                    });
                     continue;
                 }
                 Command::Cancel { group, token } => {
@@ -161,7 +178,16 @@ impl Driver {
                     if fails_fast {
                         self.core.fail_fast(group, token);
                     }
-                    (Waiter::Fetch(answer, borrows), Input::Tick)
+                    let ends_at_close = request.wait > Nanos(0) || reader > 0;
+                    (
+                        Waiter::Fetch {
+                            answer,
+                            group,
+                            borrows,
+                            ends_at_close,
+                        },
+                        Input::Tick,
+                    )
                 }
                 Command::Transfer { group, to, answer } => (
                     Waiter::Transfer(answer),
@@ -372,8 +398,17 @@ impl Driver {
                 // A send fails only if the caller has dropped the request.
                 Effect::Fetched { token, result } => {
                     let result = result.map(|fetched| self.effects.take_blocks(token, fetched));
-                    if let Some(Waiter::Fetch(answer, borrows)) = self.waiters.remove(&token) {
-                        let result = result.map(|it| if borrows { it } else { it.into_owned() });
+                    if let Some(Waiter::Fetch {
+                        answer,
+                        group,
+                        borrows,
+                        ..
+                    }) = self.waiters.remove(&token)
+                    {
+                        let result = result.map(|mut it| {
+                            it.round_trip = self.core.round_trip(group);
+                            if borrows { it } else { it.into_owned() }
+                        });
                         let _ = answer.send(result.map_err(failed));
                     }
                 }

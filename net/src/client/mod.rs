@@ -23,7 +23,7 @@
 //! | `connect`, `flush`, and every call that only reads or waits | Nothing. A reader or an observer keeps its position and its request until it is dropped itself. |
 //! | `enqueue` and its variants | Nothing is queued. |
 //! | `append` and its variants, `fence`, `next_sequence`, `resolve` | If it was queued, it is completed in its order. `resolve` may thus end the producer's epoch. |
-//! | `acquire_lease`, `campaign`, `Lease::release` | The claim is released in the background. If the catalog does not answer, it expires. |
+//! | `acquire_lease`, `campaign`, `Lease::release` | The claim is released in the background. If the catalog does not answer or the runtime ends first, it expires. |
 //! | `close` | The client closes all the same. |
 //! | any other change, such as a trim, a new log or an unmanaged lease | It is not sent again, but may have taken effect, or still may. Repeat it to be sure. |
 
@@ -84,8 +84,8 @@ pub use error::{ConnectError, FetchError, TransferError};
 pub use pending::Pending;
 pub(crate) use read::Cause;
 #[doc(hidden)]
-pub use read::{Bounds, Cursor, Decode, Ends, Page, ReadRequest, Scan, Start};
-pub use read::{FetchSet, Fetched, Messages, Record, ResolveError, Tail};
+pub use read::{Bounds, Cursor, Decode, Ends, Page, Pages, ReadRequest, Scan};
+pub use read::{FetchSet, Fetched, Messages, Record, ResolveError, Start, Tail};
 #[doc(inline)]
 pub use ringwood_core::client::{
     AppendError, InvalidReceipt, Message, Receipt, Resolution, StoredMessage,
@@ -133,6 +133,7 @@ struct Handle {
     /// The cluster is known to have the feature level for fenced trims.
     fences_trims: AtomicBool,
     next_reader: AtomicU16,
+    read_ahead_size: usize,
     shared: Arc<Shared>,
 }
 
@@ -149,7 +150,7 @@ impl Client {
         ClientBuilder::default()
     }
 
-    fn new(shared: Arc<Shared>) -> Self {
+    fn new(shared: Arc<Shared>, read_ahead_size: usize) -> Self {
         Self {
             handle: Arc::new(Handle {
                 aborts: <_>::default(),
@@ -157,6 +158,7 @@ impl Client {
                 manifests: <_>::default(),
                 fences_trims: <_>::default(),
                 next_reader: <_>::default(),
+                read_ahead_size,
                 shared,
             }),
             token: 0,
@@ -344,8 +346,9 @@ impl Client {
     /// Closes the client and all its clones, and waits for outstanding requests. Appends are waited
     /// for even if their futures were dropped; other abandoned requests are not.
     ///
-    /// Campaigns are withdrawn, and they, observers and readers end with an error. A held lease reports its loss
-    /// at once. It passes on when it is dropped or expires, because its holder may still be at work.
+    /// Campaigns are withdrawn, and they, observers, readers and waiting fetches end with an error. The release of a
+    /// dropped lease is completed. A held lease reports its loss at once.
+    /// It passes on when it is dropped or expires, because its holder may still be at work.
     pub async fn close(self) {
         self.shared().close();
         let (ended, result) = oneshot::channel();

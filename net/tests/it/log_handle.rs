@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
 use ringwood_net::client::admin::{Check, LogOptions};
-use ringwood_net::client::{AppendError, CatalogError, FetchError, NotCommittedReason};
-use ringwood_net::{Batch, Client, Cluster, ClusterOptions, Log, Record};
+use ringwood_net::client::{AppendError, CatalogError, FetchError, NotCommittedReason, ReadMode};
+use ringwood_net::{Batch, Client, Cluster, ClusterOptions, Log, Record, Start};
 use ringwood_testing::{HANG_TIMEOUT, embed, tempdir};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -190,4 +191,98 @@ async fn neither_a_full_log_nor_a_paused_caller_holds_up_another() {
     assert!((&mut paused).now_or_never().is_none());
     assert_eq!(enqueue("b").unwrap().await.offset(), Some(0));
     client.log("a").append("later").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_range_that_a_trim_has_passed_since_it_was_opened_says_so() {
+    let (cluster, _dir) = start();
+    let log = cluster.connect().await.unwrap().log("a");
+    log.append_batch(Batch::new(["x"; 10])).await.unwrap();
+    let mut reader = log.read(..5).await.unwrap();
+    assert_eq!(log.trim(7).await, Ok(7));
+    let trimmed = FetchError::Trimmed { first_offset: 7 };
+    assert_eq!(reader.next().await, Err(trimmed));
+}
+
+#[tokio::test]
+async fn readers_let_other_tasks_run() {
+    let (cluster, _dir) = start();
+    let client = cluster.connect().await.unwrap();
+    let log = client.log("a");
+    log.append_batch(Batch::new(["x"; 1000])).await.unwrap();
+    let (mut tail, mut values) = (log.tail(0), client.tail("a", 0));
+    let mut stream = log.read(..).await.unwrap();
+    let mut yields = Vec::new();
+    for kind in 0..3 {
+        let mut other = None;
+        for _ in 0..1000 {
+            match kind {
+                0 => drop(tail.next().await.unwrap()),
+                1 => drop(values.next().await.unwrap()),
+                _ => drop(StreamExt::next(&mut stream).await.unwrap()),
+            }
+            other.get_or_insert_with(|| tokio::spawn(async {}));
+        }
+        yields.push(other.unwrap().is_finished());
+    }
+    assert_eq!(yields, [true; 3]);
+}
+
+#[tokio::test]
+async fn closing_ends_a_waiting_fetch_and_completes_the_release_of_a_dropped_lease() {
+    let (cluster, _dir) = start();
+    let (client, hour) = (cluster.connect().await.unwrap(), Duration::from_secs(3600));
+    let fetch = client.fetch("a", 0, 1, hour, ReadMode::Committed);
+    drop(client.campaign("l", "first", hour).await.unwrap());
+    let closed = tokio::time::timeout(HANG_TIMEOUT, client.close()).await;
+    closed.expect("it does not wait for the fetch");
+    assert_eq!(fetch.await, Err(FetchError::Closed));
+    assert_eq!(cluster.connect().await.unwrap().leases().await, Ok(vec![]));
+}
+
+#[tokio::test]
+async fn hundreds_of_concurrent_calls_create_their_logs() {
+    // With one client its own line matters, and with many the node's.
+    for client_count in [1, 60] {
+        let (cluster, _dir) = start();
+        let mut calls = JoinSet::new();
+        let clients = join_all((0..client_count).map(|_| cluster.connect())).await;
+        for (number, client) in (0..300).zip(clients.iter().flatten().cycle()) {
+            let log = client.log(&format!("log-{}", number % 250));
+            calls.spawn(async move { log.create_if_missing().await });
+        }
+        let results = calls.join_all().await;
+        let errors = Vec::from_iter(results.iter().filter_map(|it| it.as_ref().err()));
+        assert_eq!((errors.len(), errors.first()), (0, None));
+        assert_eq!(results.iter().filter(|it| **it == Ok(true)).count(), 250);
+    }
+}
+
+#[tokio::test]
+async fn a_reader_starts_at_the_oldest_record_the_end_or_a_time() {
+    let (cluster, _dir) = start();
+    let log = cluster.connect().await.unwrap().log("a");
+    let record = |it: i64| Record::new("x").with_timestamp(1000 * it);
+    log.append_batch(Batch::new((0..10).map(record)))
+        .await
+        .unwrap();
+    log.trim(2).await.unwrap();
+    let times = [5500, 99_000].map(Start::Time);
+    let mut tails = Vec::new();
+    for (start, from) in [
+        (Start::Oldest, 2),
+        (Start::End, 10),
+        (times[0], 6),
+        (times[1], 10),
+    ] {
+        let records = log.read_from(start).await.unwrap().collect().await.unwrap();
+        assert!(records.iter().map(|it| it.offset).eq(from..10), "{start:?}");
+        tails.push(log.tail_from(start).await.unwrap());
+        assert_eq!(tails.last().unwrap().offset(), from);
+    }
+    log.append(record(10)).await.unwrap();
+    log.trim(4).await.unwrap();
+    for (mut tail, first) in tails.into_iter().zip([4, 10, 6, 10]) {
+        assert_eq!(tail.next().await.unwrap().offset, first);
+    }
 }

@@ -9,6 +9,7 @@ mod failures;
 mod model;
 mod requests;
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
@@ -30,6 +31,11 @@ const GROUP: GroupId = GroupId(7);
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 const C: NodeId = NodeId(3);
+
+thread_local! {
+    /// How often the clients on this thread have looked at a request.
+    pub(super) static VISIT_COUNT: Cell<usize> = const { Cell::new(0) };
+}
 
 fn ms(n: u64) -> Nanos {
     Nanos::from_millis(n)

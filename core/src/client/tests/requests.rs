@@ -545,3 +545,19 @@ fn a_fetch_times_out_if_only_much_later_ones_are_answered() {
     let errors = harness.fetched.iter().filter_map(|it| it.as_ref().err());
     assert_eq!(Vec::from_iter(errors), [&AskError::TimedOut]);
 }
+
+#[test]
+fn a_delivery_costs_the_same_with_many_fetches_of_one_log() {
+    let [few, many] = [10, 1000].map(|count| {
+        let (mut harness, a) = Harness::led();
+        let replies = Vec::from_iter((0..count).map(|token| harness.ask(token)));
+        VISIT_COUNT.take();
+        for (reply, token) in replies.iter().zip(count..) {
+            harness.reply(a, reply);
+            harness.ask(token);
+            harness.pass(Nanos::from_micros(10));
+        }
+        VISIT_COUNT.get() as u64 / count
+    });
+    assert!(0 < many && many <= few + 1, "{few} and {many} visits");
+}

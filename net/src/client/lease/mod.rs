@@ -49,7 +49,11 @@ pub enum LeaseError {
     Catalog(#[from] CatalogError),
 }
 
-/// A held lease, which the [client's runtime](super#runtime) renews at a third of its TTL. Dropping it releases it.
+/// A held lease, which the [client's runtime](super#runtime) renews at a third of its TTL. Dropping it releases it
+/// in the background.
+///
+/// That needs the runtime. Before `main` returns, also with an error, await [`release`](Self::release), or drop the
+/// lease and await [`Client::close`]. Otherwise the next holder waits for the TTL.
 #[derive(Debug)]
 #[must_use = "dropping a lease releases it"]
 pub struct Lease {

@@ -22,11 +22,13 @@
 mod read;
 mod record;
 
-use std::ops::RangeBounds;
+use std::ops::{Bound, RangeBounds};
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
+
+use ringwood_core::topology::main_name;
 
 pub use self::read::{Reader, Tail};
 pub use self::record::Record;
@@ -35,6 +37,7 @@ use super::admin::{Check, LogOptions};
 use super::queue::LogQueue;
 use super::{
     AppendError, Batch, CatalogError, Client, FetchError, Message, Pending, PendingBatch, ReadMode,
+    Start,
 };
 use crate::threading::lock;
 
@@ -72,7 +75,7 @@ impl Log {
     /// Creates the log with the default settings, unless it exists. Returns whether this call created it.
     ///
     /// Any number of programs may call it at once: one creates the log, and all can use it when the call
-    /// returns. An existing log needs no grant.
+    /// returns. An existing log needs no grant. It waits for as long as the catalog is busy with other changes.
     ///
     /// # Errors
     /// See [`CatalogError`]. The call can be repeated after any error.
@@ -86,18 +89,23 @@ impl Log {
     /// # Errors
     /// See [`CatalogError`]. The call can be repeated after any error.
     pub async fn create_if_missing_with(&self, options: LogOptions) -> Result<bool, CatalogError> {
-        // Logs keep working while the catalog has no quorum, so a program must be able to start then.
-        let _ = self.client.refresh().await;
-        self.client.shared().calls.require_open().await?;
-        let cluster = self.client.cluster();
-        if cluster.logs.iter().any(|it| it.name == self.name()) {
-            return Ok(false);
-        }
-        match self.client.create_logs([self.name()], options).await {
-            Err(CatalogError::Refused(it)) if it.check == Check::Duplicate => {
-                self.client.refresh().await.map(|()| false)
+        let (client, name) = (&self.client, self.name());
+        loop {
+            // Logs keep working while the catalog has no quorum, so a program must be able to start then.
+            let _ = client.refresh().await;
+            client.shared().calls.require_open().await?;
+            let (revision, cluster) = (client.revision(), client.shared().cluster());
+            if main_name(name).is_none() && cluster.logs.iter().any(|it| it.name == name) {
+                return Ok(false);
             }
-            created => created.map(|()| true),
+            match client.create_logs([name], options).await {
+                Err(CatalogError::Refused(it)) if it.check == Check::Duplicate => {
+                    return client.refresh().await.map(|()| false);
+                }
+                // The catalog works, but other changes came first.
+                Err(CatalogError::Unavailable(_)) if client.revision() > revision => {}
+                created => return created.map(|()| true),
+            }
         }
     }
 
@@ -160,6 +168,7 @@ impl Log {
     /// # Errors
     /// The first failure of the client's appends to this log since the previous flush. Only one flush reports it,
     /// so tasks that share a log should await their own appends. A log that is created again starts afresh.
+    /// Failures from before the log existed count too, for up to a million such names.
     pub async fn flush(&self) -> Result<(), AppendError> {
         (self.discover().await).or(Err(AppendError::NotCommitted(NotLeader)))?;
         self.client.shared().flush(&self.name).await
@@ -200,6 +209,8 @@ impl Log {
 
     /// Reads the records in a range of offsets, such as `5..10`, `5..` or `..`. A range without a start
     /// begins at the oldest record kept, and includes every append acknowledged before the trim that made it the oldest.
+    /// If a later trim removes the whole range, or a record after the first that was read, the reader fails with
+    /// [`FetchError::Trimmed`].
     ///
     /// The reader includes every append acknowledged before this call, and does not wait for later ones. It
     /// stops before the oldest open Kafka transaction.
@@ -207,11 +218,33 @@ impl Log {
     /// # Errors
     /// [`FetchError::BeyondEnd`] if the range starts past the log's end. Retries until the request timeout.
     pub async fn read(&self, offsets: impl RangeBounds<u64>) -> Result<Reader, FetchError> {
-        let bounds = (offsets.start_bound().cloned(), offsets.end_bound().cloned());
-        Reader::open(self.clone(), bounds).await
+        let start = match offsets.start_bound() {
+            Bound::Included(offset) => Start::Offset(*offset),
+            Bound::Excluded(offset) => Start::Offset(offset.saturating_add(1)),
+            Bound::Unbounded => Start::Oldest,
+        };
+        let end = offsets.end_bound().cloned();
+        Reader::open(self.clone(), start, end).await
     }
 
-    /// Follows the log from an offset on. To get only new records, pass [`end_offset`](Self::end_offset).
+    /// Like [`read`](Self::read), from a place such as a time to the log's end.
+    ///
+    /// # Errors
+    /// As for [`read`](Self::read).
+    pub async fn read_from(&self, start: Start) -> Result<Reader, FetchError> {
+        Reader::open(self.clone(), start, Bound::Unbounded).await
+    }
+
+    /// Follows the log from its oldest record, its end or a time. This call finds the place, so a tail from the
+    /// end gets every record that is appended afterwards.
+    ///
+    /// # Errors
+    /// As for [`read`](Self::read).
+    pub async fn tail_from(&self, start: Start) -> Result<Tail, FetchError> {
+        Tail::open(self.clone(), start).await
+    }
+
+    /// Follows the log from an offset on. See also [`tail_from`](Self::tail_from).
     pub fn tail(&self, from: u64) -> Tail {
         Tail::new(self.clone(), from, ReadMode::Committed)
     }

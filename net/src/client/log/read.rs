@@ -10,9 +10,10 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use ringwood_core::client::Isolation;
+use tokio::task::coop;
 
 use super::{Log, Record};
-use crate::client::{FetchError, ReadMode, Start, StoredMessage};
+use crate::client::{Cursor, FetchError, ReadMode, Start, StoredMessage};
 use crate::threading::lock;
 
 /// The result of one read, and the offset of the next.
@@ -29,6 +30,29 @@ impl Tail {
     pub(super) fn new(log: Log, from: u64, mode: ReadMode) -> Self {
         let mut cursor = log.client.cursor(&log.name, from, Isolation::Committed);
         cursor.mode = mode;
+        Self::of(log, cursor)
+    }
+
+    pub(super) async fn open(log: Log, start: Start) -> Result<Self, FetchError> {
+        log.discover().await?;
+        let (client, name) = (&log.client, &*log.name);
+        // The end comes first, so that no record is missed that is appended during a search.
+        let end = client.ends(client.known_id(name)?).await?.stable_end;
+        let start = match start {
+            Start::Oldest => Start::Near(client.start_offset(name).await?),
+            Start::Time(time) => {
+                Start::Near(client.offset_at_time(name, time).await?.unwrap_or(end))
+            }
+            start => start,
+        };
+        let (cursor, _) = client
+            .open_cursor(name, start, Isolation::Committed)
+            .await?;
+        Ok(Self::of(log, cursor))
+    }
+
+    fn of(log: Log, cursor: Cursor) -> Self {
+        let from = cursor.offset();
         let fetches = stream::unfold((log, cursor), |(log, mut cursor)| async move {
             while log.discover().await.is_err() {}
             Some(((cursor.advance().await, cursor.offset()), (log, cursor)))
@@ -100,14 +124,14 @@ impl Reader {
 
     pub(super) async fn open(
         log: Log,
-        (start, end): (Bound<u64>, Bound<u64>),
+        mut start: Start,
+        end: Bound<u64>,
     ) -> Result<Self, FetchError> {
-        let start = match start {
-            Bound::Included(offset) => Start::Offset(offset),
-            Bound::Excluded(offset) => Start::Offset(offset.saturating_add(1)),
-            Bound::Unbounded => Start::Oldest,
-        };
         log.discover().await?;
+        // A range that is trimmed already is empty, but a later trim of all of it is an error.
+        if start == Start::Oldest && end != Bound::Unbounded {
+            start = Start::Near(log.start_offset().await?);
+        }
         let opened = (log.client).open_cursor(&log.name, start, Isolation::Committed);
         let (cursor, _) = opened.await?;
         let cursor = match end {
@@ -132,6 +156,13 @@ impl Reader {
         Poll::Ready(Ok(()))
     }
 
+    /// One fetch can hold many thousand records, so this yields to the runtime now and then, as tokio's channels do.
+    fn poll_record(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Record>, FetchError>> {
+        ready!(self.poll_fill(cx))?;
+        ready!(coop::poll_proceed(cx)).made_progress();
+        Poll::Ready(Ok(self.fetched.pop_front().map(Record::from_stored)))
+    }
+
     /// The offset from which a [`Log::tail`] would continue this reader.
     #[must_use]
     pub fn offset(&self) -> u64 {
@@ -144,8 +175,7 @@ impl Reader {
     /// As for [`Tail::next`], and also if the log is unavailable for the request timeout. The position is
     /// unchanged, so the call can be repeated.
     pub async fn next(&mut self) -> Result<Option<Record>, FetchError> {
-        poll_fn(|cx| self.poll_fill(cx)).await?;
-        Ok(self.fetched.pop_front().map(Record::from_stored))
+        poll_fn(|cx| self.poll_record(cx)).await
     }
 
     /// The next records, at least one, or `None` at the end of the range. Cancel safe.
@@ -178,8 +208,9 @@ impl Stream for Reader {
         if self.has_stream_failed {
             return Poll::Ready(None);
         }
-        ready!(self.poll_fill(cx)).inspect_err(|_| self.has_stream_failed = true)?;
-        Poll::Ready(self.fetched.pop_front().map(Record::from_stored).map(Ok))
+        let record = ready!(self.poll_record(cx));
+        self.has_stream_failed = record.is_err();
+        Poll::Ready(record.transpose())
     }
 }
 

@@ -13,7 +13,7 @@ use ringwood_core::limits::FETCH_SIZE_MAX;
 use super::bounds::PAST_END;
 use super::page::PendingPage;
 use super::range::Range;
-use super::{Decode, Page, ReadRequest};
+use super::{Decode, Page, Pages, ReadRequest};
 use crate::client::{Client, FetchError, ReadMode};
 
 /// How long one fetch waits at the log's end. Bounds how late a leader that has frozen while
@@ -44,6 +44,8 @@ pub struct Cursor {
     step: Step,
     /// The outstanding request of `step`.
     pending: Option<PendingPage>,
+    /// Later requests, once the cursor has moved through a backlog.
+    ahead: Option<Box<Pages>>,
 }
 
 /// What the next request is for.
@@ -79,6 +81,7 @@ impl Client {
             last_block: None,
             step: Step::Start,
             pending: None,
+            ahead: None,
         }
     }
 }
@@ -105,13 +108,13 @@ impl Cursor {
     }
 
     pub(super) fn is_reading_ahead(&self) -> bool {
-        self.pending.is_some()
+        self.pending.is_some() || self.ahead.as_ref().is_some_and(|it| !it.is_empty())
     }
 
     /// Moves to an offset, and starts a new checksum chain there.
     pub(super) fn seek(&mut self, from: u64) {
         (self.from, self.last_block) = (from, None);
-        (self.step, self.pending) = (Step::Start, None);
+        (self.step, self.pending, self.ahead) = (Step::Start, None, None);
     }
 
     /// Waits for the next records, through any outage.
@@ -153,6 +156,9 @@ impl Cursor {
     /// Reads one page. There may be no records, and retryable errors are returned.
     pub async fn step<T: Decode>(&mut self) -> Result<Vec<T>, FetchError> {
         if self.pending.is_none() {
+            self.pending = self.take_ahead().await;
+        }
+        if self.pending.is_none() {
             self.ask()?;
         }
         let answer = self.pending.as_mut().expect("it has asked").await;
@@ -165,13 +171,30 @@ impl Cursor {
         match result {
             Ok(Some(page)) => self.deliver(page),
             Ok(None) => Ok(Vec::new()),
-            Err(FetchError::Trimmed { first_offset }) if self.range.skips_trimmed => {
+            Err(FetchError::Trimmed { first_offset })
+                if self.range.skips_trimmed && first_offset < self.range.limit(self.from) =>
+            {
                 self.range.start = first_offset;
                 self.seek(first_offset);
                 Ok(Vec::new())
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Completes the next page, if it was fetched ahead.
+    async fn take_ahead(&mut self) -> Option<PendingPage> {
+        let ahead = (self.ahead.as_mut()).filter(|_| matches!(self.step, Step::Follow))?;
+        let mut page = ahead.take(self.from).await?;
+        let request = ReadRequest {
+            from: self.from,
+            ..ahead.request
+        };
+        page.origin = (page.fragments()).map(|_| Box::new((self.log.clone(), request)));
+        let client = self.client.clone();
+        Some(PendingPage::new(async move {
+            client.complete(client.isolate(page, request).await?).await
+        }))
     }
 
     /// Returns the page that is to be delivered.
@@ -257,12 +280,25 @@ impl Cursor {
         }
         if !page.is_kept() {
             self.end_offset = self.end_offset.max(page.bounds.end);
-            // Read ahead while the caller handles these records.
-            if self.from < self.end_offset {
-                self.ask()?;
-            }
+            self.read_ahead(&page)?;
         }
         Ok(records)
+    }
+
+    /// Fetches more while the caller handles the records of this page.
+    fn read_ahead(&mut self, page: &Page) -> Result<(), FetchError> {
+        let end = self.end_offset.min(self.range.limit(page.from));
+        if self.from >= end || self.client.handle.read_ahead_size < FETCH_SIZE_MAX as usize {
+            self.ahead = None;
+            return Ok(());
+        }
+        let ahead = self.ahead.get_or_insert_with(|| {
+            let mut pages = self.client.pages(page.log, self.isolation);
+            (pages.request.mode, pages.request.reader) = (self.mode, self.reader);
+            Box::new(pages)
+        });
+        ahead.on_page(page, Some(self.from), end);
+        if ahead.is_empty() { self.ask() } else { Ok(()) }
     }
 
     fn ask(&mut self) -> Result<(), FetchError> {

@@ -1,19 +1,23 @@
 //! One fetch that waits on many logs.
 //!
 //! The logs have different leaders, so each has its own long poll. The polls outlive a call, and an
-//! idle log therefore costs the same however often a busy one ends the wait.
+//! idle log therefore costs the same however often a busy one ends the wait. Each has its own waker, so a
+//! wake-up polls only the logs with news.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::Duration;
 
+use futures_util::task::AtomicWaker;
 use ringwood_core::id::GroupId;
 
 use super::page::PendingPage;
 use super::{Messages, ReadRequest};
 use crate::client::{Client, FetchError, ReadMode};
+use crate::threading::lock;
 
 /// How long a poll stays open after its log has left the set.
 const WAIT: Duration = Duration::from_secs(1);
@@ -25,6 +29,24 @@ pub struct FetchSet {
     /// What all its requests have in common. The set is one reader, however many logs it has.
     request: ReadRequest,
     logs: BTreeMap<String, Position>,
+    woken: Arc<Woken>,
+}
+
+/// The logs that must be polled.
+#[derive(Debug, Default)]
+struct Woken {
+    logs: Mutex<BTreeSet<Arc<str>>>,
+    task: AtomicWaker,
+}
+
+/// The waker of one log.
+struct Alarm(Arc<str>, Arc<Woken>);
+
+impl Wake for Alarm {
+    fn wake(self: Arc<Self>) {
+        lock(&self.1.logs).insert(Arc::clone(&self.0));
+        self.1.task.wake();
+    }
 }
 
 #[derive(Debug)]
@@ -32,6 +54,7 @@ struct Position {
     group: Option<GroupId>,
     from: u64,
     pending: Option<PendingPage>,
+    waker: Waker,
 }
 
 impl Client {
@@ -47,6 +70,7 @@ impl Client {
                 ..ReadRequest::new(0, size_max)
             },
             logs: BTreeMap::new(),
+            woken: Arc::default(),
         }
     }
 }
@@ -55,12 +79,15 @@ impl FetchSet {
     /// Adds a log, or changes its position. Seeking to the current position costs nothing.
     pub fn seek(&mut self, log: &str, from: u64) {
         if self.position(log) != Some(from) {
+            let waker = Waker::from(Arc::new(Alarm(log.into(), Arc::clone(&self.woken))));
+            waker.wake_by_ref();
             self.logs.insert(
                 log.to_owned(),
                 Position {
                     group: self.client.group(log),
                     from,
                     pending: None,
+                    waker,
                 },
             );
         }
@@ -85,14 +112,23 @@ impl FetchSet {
     pub async fn fetch(&mut self, wait: Duration) -> Vec<(String, Result<Messages, FetchError>)> {
         let any = poll_fn(|cx| {
             let mut results = Vec::new();
-            self.logs.retain(|log, position| {
-                let Poll::Ready(result) = position.poll(&self.client, log, self.request, cx) else {
-                    return true;
+            self.woken.task.register(cx.waker());
+            let woken = std::mem::take(&mut *lock(&self.woken.logs));
+            for log in woken {
+                let Some(position) = self.logs.get_mut(&*log) else {
+                    continue;
                 };
-                let stays = result.as_ref().err().is_none_or(FetchError::is_retryable);
-                results.push((log.clone(), result));
-                stays
-            });
+                let Poll::Ready(result) = position.poll(&self.client, &log, self.request) else {
+                    continue;
+                };
+                if result.as_ref().err().is_none_or(FetchError::is_retryable) {
+                    // The next call asks again.
+                    lock(&self.woken.logs).insert(Arc::clone(&log));
+                } else {
+                    self.logs.remove(&*log);
+                }
+                results.push((log.to_string(), result));
+            }
             if results.is_empty() {
                 Poll::Pending
             } else {
@@ -112,8 +148,9 @@ impl Position {
         client: &Client,
         log: &str,
         mut request: ReadRequest,
-        cx: &mut Context<'_>,
     ) -> Poll<Result<Messages, FetchError>> {
+        #[cfg(test)]
+        super::tests::count(|it| it.polled_logs += 1);
         let id = self.group.ok_or(FetchError::UnknownLog)?;
         loop {
             request.from = self.from;
@@ -121,6 +158,7 @@ impl Position {
                 let (read, client) = (client.read_confirmed(log, id, request), client.clone());
                 PendingPage::new(async move { client.complete(read.await?).await })
             };
+            let cx = &mut Context::from_waker(&self.waker);
             let page = ready!(Pin::new(self.pending.get_or_insert_with(ask)).poll(cx));
             self.pending = None;
             let read = Messages::of(page?)?;

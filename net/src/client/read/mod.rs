@@ -8,7 +8,8 @@
 //! | `aborts` | finds the aborted transactions of a page |
 //! | `kept` | continues in the kept log where a compacted log is trimmed, and caches its manifest |
 //! | `compacted` | the requests to both logs that compaction makes |
-//! | `cursor` | position, read-ahead, checksum chain and retries |
+//! | `pages` | several fetches in flight for a far reader |
+//! | `cursor` | position, checksum chain and retries |
 //! | `range` | where a cursor starts and stops |
 //! | `scan`, `search` | the first or last records of a range; records by time or by receipt |
 //! | `values`, `fetch_set` | the public reads of [`Client`](super::Client) |
@@ -21,6 +22,7 @@ mod cursor;
 mod fetch_set;
 mod kept;
 mod page;
+mod pages;
 mod range;
 mod scan;
 mod search;
@@ -35,6 +37,7 @@ pub use self::cursor::Cursor;
 pub use self::fetch_set::FetchSet;
 pub(super) use self::kept::Manifests;
 pub use self::page::{Decode, Page, ReadRequest};
+pub use self::pages::Pages;
 pub use self::range::Start;
 pub use self::scan::Scan;
 pub use self::search::ResolveError;

@@ -11,10 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use ringwood_core::client::{
-    BadBlocks, BlockMark, FetchRequest, FetchedBlocks, Fragments, Hidden, Isolation, Outline, Part,
+    BadBlocks, BlockMark, Extent, FetchRequest, FetchedBlocks, Fragments, Hidden, Isolation,
+    Outline, Part,
 };
 use ringwood_core::compaction::Records;
-use ringwood_core::id::{GroupId, Offset};
+use ringwood_core::id::{GroupId, Nanos, Offset};
 use ringwood_core::log::block::Block;
 use ringwood_core::log::transactions::{Marker, Stability};
 
@@ -185,7 +186,7 @@ impl Client {
         request: ReadRequest,
     ) -> impl Future<Output = Result<FetchedBlocks, FetchError>> + Send + use<> {
         #[cfg(test)]
-        super::tests::count(|it| it.requests += 1);
+        super::tests::count(super::tests::Counts::on_request);
         let asked = self.shared().ask(Some(log), |answer| Command::Fetch {
             group: log,
             request: FetchRequest {
@@ -200,7 +201,12 @@ impl Client {
             borrows: request.borrows,
             answer,
         });
-        async move { Ok(asked.await.ok_or(FetchError::Closed)??) }
+        async move {
+            let reply = asked.await.ok_or(FetchError::Closed)?;
+            #[cfg(test)]
+            super::tests::count(|it| it.on_reply(reply.as_ref().map_or(0, FetchedBlocks::size)));
+            Ok(reply?)
+        }
     }
 
     /// Sends a request to one log at once. It ignores kept logs, hides no aborted records, and reads no fragments.
@@ -315,6 +321,24 @@ impl Page {
     #[must_use]
     pub fn fragments(&self) -> Option<Fragments> {
         self.reply.as_ref()?.fragments()
+    }
+
+    pub(super) fn extent(&self) -> Option<Extent> {
+        self.reply.as_ref()?.extent()
+    }
+
+    pub(super) fn round_trip(&self) -> Nanos {
+        self.reply.as_ref().map_or(Nanos(0), |it| it.round_trip)
+    }
+
+    /// Makes a stored page the answer for another offset of its extent.
+    pub(super) fn starting_at(self, from: u64) -> Self {
+        let parts = OnceLock::new();
+        Self {
+            from,
+            parts,
+            ..self
+        }
     }
 
     pub(super) fn set_body(&mut self, body: Bytes) {

@@ -8,19 +8,23 @@ use ringwood_core::client::Isolation;
 use super::{Cursor, Decode, ReadRequest};
 use crate::client::{Client, FetchError, ReadMode};
 
-/// A place in a log.
-#[doc(hidden)]
+/// Where a reader starts. See [`Log::read_from`](crate::Log::read_from) and [`Log::tail_from`](crate::Log::tail_from).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Start {
+    /// The oldest record kept, also if the log is trimmed before the first is read.
     Oldest,
+    /// After the last record, or at the oldest open Kafka transaction.
     End,
     /// A reader fails if this offset is not in the log.
     Offset(u64),
     /// The nearest offset that is in the log.
+    #[doc(hidden)]
     Near(u64),
-    /// The first record with at least this timestamp, or else the end.
+    /// The first record with at least this timestamp, in milliseconds since 1970, or else the end.
     Time(i64),
     /// This many visible records before the end.
+    #[doc(hidden)]
     Last(u64),
 }
 
@@ -37,7 +41,8 @@ pub(super) struct Range {
     log_end: u64,
     /// The kept log's end before `end` was read. Every run of the cleaner moves it.
     pub(super) kept_end: Option<u64>,
-    /// Trimmed records are skipped, but only before the first is read; later that would leave a gap.
+    /// Trimmed records are skipped, but only before the first is read; later that would leave a gap. A trim
+    /// that passes `end_max` is reported too.
     pub(super) skips_trimmed: bool,
     /// The last read has succeeded.
     may_retry: bool,
@@ -54,6 +59,15 @@ impl Range {
             kept_end: None,
             skips_trimmed: false,
             may_retry: false,
+        }
+    }
+
+    /// Where a cursor at `from` stops. One that reads on at the range's end follows the log.
+    pub(super) fn limit(&self, from: u64) -> u64 {
+        if from < self.end_max {
+            self.end_max
+        } else {
+            u64::MAX
         }
     }
 

@@ -1,22 +1,42 @@
 //! Counts the work of reads against a real node.
 
 use std::cell::RefCell;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use ringwood_core::archive::Builder;
+use ringwood_core::client::Isolation;
 use tempfile::TempDir;
 
 use crate::client::admin::LogOptions;
 use crate::client::{FetchError, ReadMode};
-use crate::{Client, Cluster, ClusterOptions, Record};
+use crate::{Client, Cluster, ClusterOptions, Log, Record};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the clients on this thread have done.
 #[derive(Default)]
 pub(super) struct Counts {
-    pub(super) requests: usize,
+    requests: usize,
+    replies: usize,
+    in_flight_max: usize,
+    fetched_size: usize,
+    pub(super) polled_logs: usize,
     pub(super) validated_size: usize,
     pub(super) decoded: usize,
+}
+
+impl Counts {
+    pub(super) fn on_request(&mut self) {
+        self.requests += 1;
+        let in_flight = self.requests.saturating_sub(self.replies);
+        self.in_flight_max = self.in_flight_max.max(in_flight);
+    }
+
+    pub(super) fn on_reply(&mut self, size: usize) {
+        self.replies += 1;
+        self.fetched_size += size;
+    }
 }
 
 thread_local!(static COUNTS: RefCell<Counts> = RefCell::default());
@@ -135,4 +155,110 @@ async fn a_range_of_a_compacted_log_grows_only_if_a_run_may_have_replaced_its_re
         extra_counts.push(range.collect().await.unwrap().len() - 4 - number);
     }
     assert!(extra_counts.contains(&0), "{extra_counts:?}");
+}
+
+/// Appends a record of 100 kB for each timestamp.
+async fn append_timed(log: &Log, times: impl Iterator<Item = i64>) {
+    for time in times {
+        let record = Record::new(vec![0; 100_000]).with_timestamp(time);
+        drop(log.enqueue(record).await);
+    }
+    log.flush().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_search_by_time_reads_little_after_a_future_record_was_trimmed() {
+    const BASE: i64 = 1_700_000_000_000;
+    let (client, _cluster, _dir) = start().await;
+    let time = |offset| match offset {
+        0 => BASE * 1000,
+        _ if offset % 7 == 3 => 0,
+        // Neighbours are out of order.
+        _ => BASE + 1000 * (offset ^ 1),
+    };
+    append_timed(&client.log("a"), (0..1000).map(time)).await;
+    client.trim("a", 1).await.unwrap();
+    for wanted in [1, 50, 333, 700, 995, 2000].map(|it| BASE + 1000 * it) {
+        COUNTS.take();
+        let first = (1..1000).find(|it| time(*it) >= wanted).map(|it| it as u64);
+        assert_eq!(client.offset_at_time("a", wanted).await, Ok(first));
+        let size = COUNTS.take().fetched_size;
+        assert!(size < 40_000_000, "{size} bytes for {first:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_far_reader_has_several_fetches_in_flight_and_wastes_little() {
+    let (near, cluster, _dir) = start().await;
+    append_timed(&near.log("a"), 0..400).await;
+    let node = cluster.endpoints()[0].clone();
+    let delay = |size| {
+        std::thread::sleep(Duration::from_millis(100));
+        size
+    };
+    let far = Client::builder().endpoints([ringwood_testing::proxy(move || node.clone(), delay)]);
+    let far = far.request_timeout(TIMEOUT).connect().await.unwrap();
+    COUNTS.take();
+    let records = far.log("a").read(..).await.unwrap().collect().await;
+    let times = records.unwrap().into_iter().map(|it| it.timestamp);
+    assert!(times.eq((0..400).map(Some)));
+    let counts = COUNTS.take();
+    // A backup does this.
+    let (mut pages, mut from) = (far.pages(far.log_id("a").unwrap(), Isolation::None), 0);
+    while from < 400 {
+        let mut object = Builder::new(from, 2_500_000);
+        far.fill_object(&mut pages, &mut object, 400).await.unwrap();
+        from = object.end();
+    }
+    for counts in [counts, COUNTS.take()] {
+        assert!(counts.in_flight_max > 2, "{}", counts.in_flight_max);
+        assert!(counts.fetched_size < 44_000_000, "{}", counts.fetched_size);
+    }
+}
+
+#[tokio::test]
+async fn a_set_polls_only_the_logs_that_have_news() {
+    let (client, _cluster, _dir) = start().await;
+    let (names, mut set) = ((0..40).map(|it| format!("l{it}")), client.fetch_set(1000));
+    let created = client.create_logs(names.clone(), LogOptions::default());
+    created.await.unwrap();
+    names.for_each(|name| set.seek(&name, 0));
+    COUNTS.take();
+    for _ in 0..50 {
+        let (fetched, _) = tokio::join!(set.fetch(TIMEOUT), client.append("l7", "x"));
+        assert!(matches!(&fetched[..], [(name, Ok(_))] if name == "l7"));
+    }
+    // Each request is polled when it is sent, and when it is answered.
+    let counts = COUNTS.take();
+    assert!(counts.polled_logs <= 2 * counts.requests);
+}
+
+#[tokio::test]
+async fn a_trim_of_kept_records_has_no_effect_after_a_later_fence() {
+    let (client, _cluster, _dir) = start().await;
+    let keys = Vec::from_iter((0..40).map(|it| &*it.to_string().leak()));
+    append_and_compact(&client, &keys).await;
+    let log = client.log("c");
+    for round in 1..30 {
+        // The writer stalls after one more request in each round, while its successor takes over.
+        let old = log.fence(2 * round).await.unwrap();
+        let (mut trim, mut polls_left) = (std::pin::pin!(old.trim(round)), round);
+        let early = std::future::poll_fn(|cx| match trim.as_mut().poll(cx) {
+            Poll::Pending if polls_left > 1 => {
+                polls_left -= 1;
+                Poll::Pending
+            }
+            polled => Poll::Ready(polled),
+        });
+        let early = early.await;
+        log.fence(2 * round + 1).await.unwrap();
+        let start = log.start_offset().await.unwrap();
+        let result = match early {
+            Poll::Ready(result) => result,
+            Poll::Pending => trim.await,
+        };
+        assert_eq!(log.start_offset().await, Ok(start), "round {round}");
+        let expected = (start == round).then_some(round);
+        assert_eq!(result, expected.ok_or(FetchError::StaleToken));
+    }
 }

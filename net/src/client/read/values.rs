@@ -154,6 +154,8 @@ impl Tail {
     /// An unknown log, an offset out of range, corruption, a log that has gone backwards, another
     /// cluster, or a closed client. The position is unchanged, so the call can be repeated.
     pub async fn next(&mut self) -> Result<Record, FetchError> {
+        // One fetch can hold many thousand records.
+        tokio::task::coop::consume_budget().await;
         loop {
             if let Some(stored) = self.fetched.pop_front() {
                 return Ok(Record::from_message(stored));

@@ -332,7 +332,7 @@ async fn close_does_not_wait_for_abandoned_requests() {
     cluster.behave(0, Behaviour::Mute);
     let wait = Duration::from_secs(3_600);
     drop(client.fetch("log-0", 0, 1 << 20, wait, ReadMode::Committed));
-    let wanted = client.fetch("log-0", 0, 1 << 20, wait, ReadMode::Committed);
+    let wanted = client.fetch("log-0", 0, 1 << 20, ms(0), ReadMode::Committed);
     let closed = tokio::spawn(client.close());
     tokio::time::sleep(ms(50)).await;
     assert!(!closed.is_finished(), "the other request is still awaited");

@@ -327,9 +327,10 @@ impl Backup<'_> {
         copy.links.retain(|it| it.end > part.start);
         let (group, mut from, mut writer) =
             (part.group, copy.end, Writer::after(copy.links.clone()));
+        let mut pages = self.client.pages(group, Isolation::None);
         while from < part.end {
             let mut object = Builder::new(from, OBJECT_SIZE);
-            let filled = (self.client).fill_object(group, &mut object, part.end, Isolation::None);
+            let filled = self.client.fill_object(&mut pages, &mut object, part.end);
             filled.await.map_err(Stop::Fetch)?;
             let (run, time) = (self.manifest.run, self.now() / 1000);
             let copy = self.manifest.logs.entry(group).or_default();
