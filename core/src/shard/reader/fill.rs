@@ -40,6 +40,8 @@ pub(super) struct Fills {
     /// By log and first wanted offset.
     pub(super) all: BTreeMap<(Slot, Offset), Fill>,
     pub(super) waiting_count: usize,
+    /// When a fill has last ended, or the first fetch began to wait.
+    pub(super) advanced_at: Nanos,
     /// Each log's last search that met damage in a segment: its start, its goal and its time. Readers go on with other
     /// replicas, but ask this one first each time, and a lost shared file leaves megabytes to search.
     pub(super) damaged: BTreeMap<Slot, (Point, Offset, Nanos)>,
@@ -119,6 +121,9 @@ impl Reader<'_> {
         let is_new = !self.reader.fills.all.contains_key(&(slot, from));
         let fill = self.reader.fills.all.entry((slot, from)).or_default();
         fill.waiting.push(fetch);
+        if self.reader.fills.waiting_count == 0 {
+            self.reader.fills.advanced_at = self.cx.now;
+        }
         self.reader.fills.waiting_count += 1;
         let group = &self.replicas.groups[slot];
         match is_new {
@@ -216,6 +221,7 @@ impl Reader<'_> {
             read = found.slices;
         }
         self.reader.fills.waiting_count -= fill.waiting.len();
+        self.reader.fills.advanced_at = self.cx.now;
         let mut others = Vec::new();
         for fetch in fill.waiting {
             let request = fetch.0;

@@ -30,8 +30,8 @@ use super::common::{Context, Slot};
 use super::replicas::ReplicasState;
 use super::{LoadId, Request, Shape};
 use crate::InlineVec;
-use crate::id::Offset;
-use crate::limits::LOAD_COUNT_MAX;
+use crate::id::{Nanos, Offset};
+use crate::limits::{LOAD_COUNT_MAX, READER_PATIENCE};
 use fill::Fills;
 use load::Pending;
 use read_ahead::ReadAhead;
@@ -101,6 +101,11 @@ impl ReaderState {
             size: self.fills.waiting_count * shape.segment_read_size,
             is_full: self.in_flight.len().max(self.fills.waiting_count) >= LOAD_COUNT_MAX / 4 * 3,
         }
+    }
+
+    /// Whether fetches wait for a disk that completes none of their reads.
+    pub(super) fn is_stalled(&self, now: Nanos) -> bool {
+        self.fills.waiting_count > 0 && now.since(self.fills.advanced_at) > READER_PATIENCE
     }
 
     /// Whether queries for blocks must wait too.

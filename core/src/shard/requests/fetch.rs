@@ -215,12 +215,15 @@ impl Requests<'_> {
         }
     }
 
-    /// Tells a client to ask again at once.
+    /// Tells a client to ask again. Its timeout starts again too, unless the cause is a hung disk.
     fn put_off(&mut self, request: &FetchRequest) {
         self.requests.admission.on_reply(request, 0);
         let reply = FetchReply {
             request: request.request.0,
-            retry_after_us: IN_LINE_RETRY_US,
+            retry_after_us: match self.reader.is_stalled(self.cx.now) {
+                true => RETRY_AFTER_US,
+                false => IN_LINE_RETRY_US,
+            },
             outcome: FetchOutcome::Busy.code(),
             ..FetchReply::default()
         };

@@ -12,8 +12,9 @@ use ringwood_core::frame::message::{Body, Message};
 use ringwood_core::frame::v2::{self, Received};
 use ringwood_core::id::ConnectionId;
 use ringwood_core::log::block::blocks;
-use ringwood_core::shard::Event;
+use ringwood_core::shard::{Effect, Event};
 
+use super::rebuild::{LOG, cold};
 use crate::support::wire::{assemble, encode, record};
 use crate::support::{Bench, CLUSTER};
 
@@ -228,14 +229,6 @@ fn run(seed: u64) -> Vec<Reader> {
 fn each_reader_waits_a_bounded_time_and_equal_ones_get_equal_shares() {
     for seed in 0..4 {
         let readers = run(seed);
-        println!(
-            "{:?}",
-            Vec::from_iter(
-                readers
-                    .iter()
-                    .map(|it| (it.kind, it.wait_max, it.size >> 17))
-            )
-        );
         for it in &readers {
             let (kind, wait) = (it.kind, it.wait_max);
             let (bound, since) = match kind {
@@ -260,5 +253,26 @@ fn each_reader_waits_a_bounded_time_and_equal_ones_get_equal_shares() {
                 "seed {seed}: {kinds:?} got {sizes:?}"
             );
         }
+    }
+}
+
+#[test]
+fn a_hung_disk_holds_up_no_read_at_the_end_and_does_not_count_as_load() {
+    let (mut bench, count) = cold();
+    bench.fill(LOG, count..count + 1, 100);
+    bench.delay(|effect| matches!(effect, Effect::Load { .. }));
+    // Only the first delay tells clients that the node is making progress.
+    for expected in [1, 5000] {
+        (0..20).for_each(|_| _ = bench.send_fetch(LOG, 0, ReadMode::Committed, 0));
+        let at_end = bench.send_fetch(LOG, count, ReadMode::Committed, 0);
+        bench.turn();
+        assert!(!bench.client.fetches[&at_end].1.is_empty());
+        bench.turns(900);
+        let reply = bench.client.last_fetch;
+        assert_eq!(
+            (reply.outcome, reply.retry_after_us),
+            (FetchOutcome::Busy.code(), expected)
+        );
+        bench.turns(1000);
     }
 }

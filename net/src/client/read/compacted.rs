@@ -22,7 +22,8 @@ pub(crate) struct Compacted {
     kept_name: String,
     /// The kept log's end, according to the last read of it.
     kept_end: Mutex<Option<u64>>,
-    /// See [`ReadRequest::borrows`]. It applies to the kept log, so no manifest may be loaded with it.
+    /// See [`ReadRequest::borrows`]. It applies to the kept log, whose chunks then come from the nearest replica.
+    /// No manifest may be loaded with it.
     pub(super) borrows: bool,
     /// See [`ReadRequest::reader`].
     pub(super) reader: u16,
@@ -197,6 +198,10 @@ impl Logs for Compacted {
 
     async fn read_kept(&self, from: u64, size: u32) -> Outcome<Vec<Append>> {
         let request = ReadRequest {
+            mode: match self.borrows {
+                true => ReadMode::AnyReplica,
+                false => ReadMode::Linearizable,
+            },
             borrows: self.borrows,
             reader: self.reader,
             ..ReadRequest::new(from, size)
@@ -207,7 +212,7 @@ impl Logs for Compacted {
             .await
             .map_err(failed)?;
         let page = self.client.complete(page).await.map_err(failed)?;
-        *lock(&self.kept_end) = Some(page.bounds.end);
+        *lock(&self.kept_end) = Some(page.bounds.end).filter(|_| !self.borrows);
         Append::of_parts(page.parts().map_err(failed)?.to_vec()).ok_or(Error::Malformed)
     }
 

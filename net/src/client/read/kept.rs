@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use futures_util::future::{Either, join};
+use futures_util::future::{Either, join, try_join};
 use ringwood_core::compaction::{self, Kept, View};
 use ringwood_core::id::GroupId;
 use ringwood_core::topology::kept_name;
@@ -220,8 +220,12 @@ impl Compacted {
     ) -> Result<Option<Page>, FetchError> {
         let (view, manifests) = (&cached.view, &self.client.handle.manifests);
         let read = async {
-            let kept = view.read(self, it.from, it.size_max).await?;
-            Ok((kept, self.last_kept_end().await?))
+            let kept = view.read(self, it.from, it.size_max);
+            match self.borrows {
+                // Committed chunks are the same on every replica, but only the leader knows the end.
+                true => try_join(kept, self.last_kept_end()).await,
+                false => Ok((kept.await?, self.last_kept_end().await?)),
+            }
         };
         // The chunks of an outdated manifest may be trimmed, or hold anything.
         let read = async { self.finish(async { Ok(read.await) }).await };
