@@ -187,17 +187,22 @@ async fn a_search_by_time_reads_little_after_a_future_record_was_trimmed() {
     }
 }
 
-#[tokio::test]
-async fn a_far_reader_has_several_fetches_in_flight_and_wastes_little() {
-    let (near, cluster, _dir) = start().await;
-    append_timed(&near.log("a"), 0..400).await;
+/// A client whose requests take 100 ms to arrive.
+async fn connect_far(cluster: &Cluster) -> Client {
     let node = cluster.endpoints()[0].clone();
     let delay = |size| {
         std::thread::sleep(Duration::from_millis(100));
         size
     };
     let far = Client::builder().endpoints([ringwood_testing::proxy(move || node.clone(), delay)]);
-    let far = far.request_timeout(TIMEOUT).connect().await.unwrap();
+    far.request_timeout(TIMEOUT).connect().await.unwrap()
+}
+
+#[tokio::test]
+async fn a_far_reader_has_several_fetches_in_flight_and_wastes_little() {
+    let (near, cluster, _dir) = start().await;
+    append_timed(&near.log("a"), 0..400).await;
+    let far = connect_far(&cluster).await;
     COUNTS.take();
     let records = far.log("a").read(..).await.unwrap().collect().await;
     let times = records.unwrap().into_iter().map(|it| it.timestamp);
@@ -260,5 +265,35 @@ async fn a_trim_of_kept_records_has_no_effect_after_a_later_fence() {
         assert_eq!(log.start_offset().await, Ok(start), "round {round}");
         let expected = (start == round).then_some(round);
         assert_eq!(result, expected.ok_or(FetchError::StaleToken));
+    }
+}
+
+#[tokio::test]
+async fn a_far_tail_reads_records_of_any_size_until_a_trim_overtakes_it() {
+    let (near, cluster, _dir) = start().await;
+    let size = |offset| match offset % 200 {
+        150 => 2_500_000,
+        0..100 => 100_000,
+        _ => 100 * offset as usize,
+    };
+    let (log, options) = (near.log("b"), LogOptions::default());
+    let created = log.create_if_missing_with(options.max_record_size(Some(4 << 20)));
+    created.await.unwrap();
+    for offset in 0..1000 {
+        drop(log.enqueue(vec![0; size(offset)]).await);
+    }
+    log.flush().await.unwrap();
+    let mut tail = connect_far(&cluster).await.log("b").tail(0);
+    for offset in 0.. {
+        if offset == 450 {
+            log.trim(999).await.unwrap();
+        }
+        match tail.next().await {
+            Ok(it) => assert_eq!((it.offset, it.value.unwrap().len()), (offset, size(offset))),
+            Err(error) => {
+                assert_eq!(error, FetchError::Trimmed { first_offset: 999 });
+                return assert!(offset >= 450 && tail.offset() == offset);
+            }
+        }
     }
 }
