@@ -116,7 +116,7 @@ impl Client {
                     page
                 });
                 // Compaction may have been turned on while the request was under way.
-                let Some(logs) = client.compacted(&log, id) else {
+                let Some(mut logs) = client.compacted(&log, id) else {
                     return result;
                 };
                 let Err(FetchError::Trimmed { first_offset }) = result else {
@@ -125,6 +125,7 @@ impl Client {
                     (page.bounds.start, page.cleaned) = (0, cleaned);
                     return Ok(page);
                 };
+                logs.reader = request.reader;
                 kept = Some(Box::pin(logs.read_below(first_offset, request)).await?);
             }
         }

@@ -173,11 +173,11 @@ impl Decode for Record {
 }
 
 impl Client {
-    /// A number for [`ReadRequest::reader`], which is never 0. The numbers repeat after 65,535 readers.
+    /// A number for [`ReadRequest::reader`], which is never 0. The numbers repeat after 32,767 readers.
     #[doc(hidden)]
     #[must_use]
     pub fn new_reader(&self) -> u16 {
-        match self.handle.next_reader.fetch_add(1, Ordering::Relaxed) {
+        match self.handle.next_reader.fetch_add(1, Ordering::Relaxed) & !STRICT {
             0 => self.new_reader(),
             reader => reader,
         }
