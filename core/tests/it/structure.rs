@@ -14,7 +14,7 @@ const CORE: &[&str] = &[
     "gossip lease log topology",
     "frame placement",
     "limits",
-    "bugs id id_map IdMap InlineVec",
+    "bugs id id_map IdMap InlineVec line",
 ];
 const NET: &[&str] = &[
     "node",

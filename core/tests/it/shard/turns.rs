@@ -210,7 +210,8 @@ fn run(seed: u64) -> Vec<Reader> {
     for reader in 0..host.readers.len() {
         match host.readers[reader].kind {
             Kind::Tail => host.fetch(reader, 0),
-            Kind::Wide | Kind::Stalled => (0..8).for_each(|_| host.replay(reader)),
+            Kind::Wide => (0..8).for_each(|_| host.replay(reader)),
+            Kind::Stalled => (0..32).for_each(|_| host.replay(reader)),
             _ => host.replay(reader),
         }
     }
@@ -221,7 +222,7 @@ fn run(seed: u64) -> Vec<Reader> {
     assert!(counters.read_bytes <= (received + unsent) as u64);
     // The link stays busy, and only the stalled reader's fetches are put off.
     assert!(received > NODE_RATE * TURN_COUNT as usize * 9 / 10);
-    assert!((1..8).contains(&counters.read_retries), "{counters:?}");
+    assert!((1..32).contains(&counters.read_retries), "{counters:?}");
     host.readers
 }
 

@@ -89,6 +89,12 @@ fn limits_count_as_set_nothing_is_read_in_vain_and_each_partition_advances() {
             ));
         }
     }
+    // A block of native records is one batch, so it is read once.
+    raw.create("native", 1, 1, &[]);
+    brokers.fleet.feed("append native-0", &"x\n".repeat(100));
+    if consume(&mut raw, &mut fetch("native", &[0], 1))[0] == 1 {
+        faults.push("a native block is cut".into());
+    }
     // The large record exceeds its partition's limit, and the others fill each response.
     let mut request = fetch("t", &[0; 12], 1 << 20);
     request.topics[0].partitions[5].fetch_offset = 4;

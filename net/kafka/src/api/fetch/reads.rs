@@ -30,6 +30,8 @@ pub(crate) const MEMORY_DIVISOR: usize = 8;
 const READ_SIZE_MAX: usize = FETCH_SIZE_MAX as usize;
 /// Room for the headers of a batch's block, which the response leaves out.
 const HEADERS_SIZE: usize = 256;
+/// Records that the listener encodes may exceed their partition's limit by this part.
+const ENCODING_PART: usize = 8;
 /// A response is full once its room is less than this part of its size.
 const FULL_PART: usize = 8;
 const PARALLEL_COUNT_MAX: usize = 256;
@@ -288,9 +290,20 @@ impl Response<'_> {
             size: it.size_max.min(before + room),
             needs_one,
         };
+        // A block of native records, or a kept chunk, counts as one batch. If it were cut, it would be read again.
+        let whole = |limit: batch::Limit, size_max: usize| batch::Limit {
+            size: match limit.needs_one {
+                true => usize::MAX,
+                false => (size_max + size_max / ENCODING_PART).min(before + room),
+            },
+            ..limit
+        };
         let (kept, mut parts) = (read.kept_records(), &[][..]);
         match kept.last().map(|it| it.offsets().end) {
             Some(end) => {
+                if kept.len() == 1 {
+                    limit = whole(limit, it.size_max);
+                }
                 it.next = batch::append_kept(kept, from, limit, it.format, &mut it.records);
                 is_cut = it.next < end;
             }
@@ -306,7 +319,11 @@ impl Response<'_> {
                 it.next = part.end();
                 continue;
             }
-            it.next = batch::append(part, it.next, limit, it.format, &mut it.records);
+            let own = match part {
+                Part::Messages(_) => whole(limit, it.size_max),
+                Part::Batch { .. } | Part::Marker(_) => limit,
+            };
+            it.next = batch::append(part, it.next, own, it.format, &mut it.records);
             (is_cut, limit.needs_one) = (it.next < part.end(), false);
             if is_cut {
                 break;
