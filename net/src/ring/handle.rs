@@ -329,6 +329,16 @@ fn family_of(address: SocketAddr) -> AddressFamily {
     }
 }
 
+/// The bytes in a TCP socket's send queue that the receiver has not acknowledged.
+#[doc(hidden)]
+pub fn unsent_size(socket: impl AsFd) -> Option<usize> {
+    const SIOCOUTQ: rustix::ioctl::Opcode = 0x5411;
+    // SAFETY: this request writes one `int`, and nothing else.
+    let size =
+        unsafe { rustix::ioctl::ioctl(socket, rustix::ioctl::Getter::<SIOCOUTQ, i32>::new()) };
+    size.ok()?.try_into().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,7 +3,6 @@
 
 pub(crate) mod throttle;
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -23,6 +22,8 @@ pub(crate) const ELEMENT_SIZE: usize = 256;
 pub(crate) const LARGE_CHECK_COUNT: u32 = 2;
 /// How often a response that is being written is checked for progress.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A consumer that has read some of its response may pause this long. A slow reader's window opens in steps.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The shares, apart from that of the groups.
 pub(crate) struct Budget {
@@ -38,6 +39,8 @@ pub(crate) struct Budget {
     pub(crate) sessions: Arc<Pool>,
     /// Records in unsent Fetch replies, and the reads in flight for them. Consumers that are behind take turns at it.
     pub(crate) records: Arc<Pool>,
+    /// The same for responses that start with a large record, so that slow readers of those hold up no others.
+    large_records: Arc<Pool>,
     /// The same for consumers at the end, while `records` is used up. It takes no record beyond a response's limits.
     small_records: Arc<Pool>,
     /// Those among the replies whose consumers have stopped reading.
@@ -67,7 +70,8 @@ impl Budget {
             appends: Pool::new(64 * unit, 8 * unit),
             replies: Pool::new(28 * unit, 14 * unit),
             sessions: Pool::new(12 * unit, 8 * unit),
-            records: Pool::new(64 * unit + 24 * MIB, 32 * unit + 12 * MIB),
+            records: Pool::new(64 * unit, 32 * unit),
+            large_records: Pool::new(24 * MIB, 12 * MIB),
             small_records: Pool::new(8 * unit, 4 * unit),
             stalled: Pool::new(16 * unit, 16 * unit),
             consumer_count: AtomicU64::new(0),
@@ -99,6 +103,7 @@ impl Budget {
             ("replies", &self.replies),
             ("sessions", &self.sessions),
             ("records", &self.records),
+            ("large_records", &self.large_records),
             ("small_records", &self.small_records),
         ];
         Gauges(pools.map(|(name, pool)| (name, Arc::clone(pool))).into())
@@ -126,21 +131,31 @@ impl Budget {
         self.consumer_count.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Ends when the consumer of a response must be disconnected: it has stopped reading, others wait for their turn,
-    /// and such responses hold more than their part of the memory.
-    pub(crate) async fn eviction(&self, size: usize, written_size: &Cell<usize>) {
+    /// Ends when the consumer of a response must be disconnected: it has stopped reading, others wait for its share,
+    /// and such responses hold more than their part of the memory. `progress` changes whenever it reads.
+    pub(crate) async fn eviction<T: Eq>(&self, response: &Charge, progress: impl Fn() -> T) {
         let mut charge = self.stalled.charge(&Owner::Anonymous, 0);
-        let (mut seen, mut stall) = (written_size.get(), Duration::ZERO);
+        // Until then, the socket's buffers fill.
+        sleep(STALL_CHECK_INTERVAL).await;
+        let (mut seen, mut stall) = (progress(), STALL_CHECK_INTERVAL);
+        let mut patience = Duration::from_nanos(READER_PATIENCE.0);
         loop {
             sleep(STALL_CHECK_INTERVAL).await;
-            let has_advanced = std::mem::replace(&mut seen, written_size.get()) != seen;
-            stall = (stall + STALL_CHECK_INTERVAL) * u32::from(!has_advanced);
-            let is_stalled = stall >= Duration::from_nanos(READER_PATIENCE.0);
-            charge.set(size * usize::from(is_stalled));
-            if is_stalled && charge.free() == 0 && !lock(&self.records.usage).line.is_empty() {
+            stall += STALL_CHECK_INTERVAL;
+            if std::mem::replace(&mut seen, progress()) != seen {
+                (stall, patience) = (Duration::ZERO, PAUSE_MAX);
+            }
+            charge.set(response.size * usize::from(stall >= patience));
+            let has_line = || !lock(&response.pool.usage).line.is_empty();
+            if stall >= patience && charge.free() == 0 && has_line() {
                 return;
             }
         }
+    }
+
+    /// The share at which a response takes its turn.
+    pub(crate) fn records_for(&self, is_large: bool) -> &Arc<Pool> {
+        [&self.records, &self.large_records][usize::from(is_large)]
     }
 
     pub(crate) fn is_reserve(&self, charge: &Charge) -> bool {
@@ -161,6 +176,7 @@ impl Budget {
             &self.requests,
             &self.replies,
             &self.records,
+            &self.large_records,
             &self.small_records,
         ]
         .iter()

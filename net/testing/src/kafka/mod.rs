@@ -151,6 +151,11 @@ impl Raw {
         String::from_utf8(bytes).unwrap()
     }
 
+    /// Reads and discards a part of a response.
+    pub fn skip(&mut self, size: usize) {
+        self.0.read_exact(&mut vec![0; size]).unwrap();
+    }
+
     /// Fails if the listener has closed the connection.
     #[track_caller]
     pub fn receive<R: Request>(&mut self, version: i16) -> io::Result<R::Response> {

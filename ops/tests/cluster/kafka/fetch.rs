@@ -1,6 +1,6 @@
 //! Fetch: its metrics, its limits, and how consumers share a node.
 
-use std::time::Instant;
+use std::time::Duration;
 
 use kafka_protocol::messages::FetchRequest;
 use ringwood_testing::http::scrape;
@@ -89,11 +89,14 @@ fn limits_count_as_set_nothing_is_read_in_vain_and_each_partition_advances() {
             ));
         }
     }
-    // A block of native records is one batch, so it is read once.
-    raw.create("native", 1, 1, &[]);
-    brokers.fleet.feed("append native-0", &"x\n".repeat(100));
-    if consume(&mut raw, &mut fetch("native", &[0], 1))[0] == 1 {
-        faults.push("a native block is cut".into());
+    // The first block of native records is one batch, so it is read once. Further ones are cut.
+    raw.create("native", 3, 1, &[]);
+    for index in 0..3 {
+        (brokers.fleet).feed(&format!("append native-{index}"), &"x\n".repeat(100));
+    }
+    let counts = consume(&mut raw, &mut fetch("native", &[0; 3], 200));
+    if counts[0] < 50 || counts.contains(&0) {
+        faults.push(format!("native records: {counts:?}"));
     }
     // The large record exceeds its partition's limit, and the others fill each response.
     let mut request = fetch("t", &[0; 12], 1 << 20);
@@ -112,20 +115,31 @@ fn consumers_that_stop_reading_hold_up_no_other() {
     raw.create("files", 1, 1, &[("max.message.bytes", "25000000")]);
     raw.create("events", 1, 1, &[]);
     raw.produce("files", 0, record(vec![7; 23 << 20]));
-    let mut stalled = [(); 4].map(|()| brokers.connect("n1"));
-    for raw in &mut stalled {
-        raw.send(12, &fetch("files", &[0], 1 << 20).with_max_wait_ms(1));
-        raw.read_text(1);
+    raw.produce("events", 0, record(vec![7; 900_000]));
+    let large = fetch("files", &[0], 1 << 20).with_max_wait_ms(1);
+    let mut slow = [(); 2].map(|()| brokers.connect("n1"));
+    for raw in &mut slow {
+        raw.send(12, &large);
+        raw.skip(1);
     }
-    // They have used up the memory, but a consumer at the end needs none of it.
-    let (began_at, mut tail) = (Instant::now(), fetch("events", &[0], 1 << 20));
-    for _ in 0..3 {
+    // They have used up the memory for large records, and another consumer waits for it.
+    let mut waiting = brokers.connect("n1");
+    waiting.send(12, &large);
+    let mut events = fetch("events", &[0], 1 << 20);
+    for _ in 0..30 {
+        slow.iter_mut().for_each(|it| it.skip(32 << 10));
+        assert_eq!(consume(&mut follower, &mut events), [1]);
         raw.produce("events", 0, record("x"));
-        assert_eq!(consume(&mut follower, &mut tail), [1]);
+        std::thread::sleep(Duration::from_millis(100));
     }
-    let evicted_count = || scrape(&http).get("kafka_stalled_consumers_total").copied();
-    assert_eq!(evicted_count().unwrap_or(0.0), 0.0);
-    let mut replay = fetch("files", &[0], 1 << 20).with_max_wait_ms(1);
-    assert_eq!(consume(&mut raw, &mut replay), [1]);
-    assert!(began_at.elapsed().as_secs() < 25 && evicted_count() > Some(0.0));
+    let evicted_count = || scrape(&http)["kafka_stalled_consumers_total"] as u64;
+    assert_eq!(evicted_count(), 0, "they were still reading");
+    eventually("one that has stopped is disconnected", || {
+        evicted_count() > 0
+    });
+    eventually("the waiting consumer is served", || {
+        let response = waiting.receive::<FetchRequest>(12).unwrap();
+        waiting.send(12, &large);
+        records(&response.responses[0].partitions[0]).len() == 1
+    });
 }

@@ -65,6 +65,8 @@ struct History {
     lags: BTreeMap<GroupId, Lag>,
     /// The last response has not reached the ends of all its partitions.
     is_behind: bool,
+    /// The last block that exceeded its partition's limit held batches that fit, so such blocks are worth reading.
+    has_large_blocks: bool,
     /// The first log whose records it has left out. The next response starts there, so each partition advances.
     resume_at: Option<GroupId>,
 }

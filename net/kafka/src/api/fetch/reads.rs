@@ -45,10 +45,14 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 struct Plan {
     /// `None` if the response needs only the partition's ends.
     size: Option<usize>,
-    /// Only the first records of a response may exceed its limits.
+    /// The most that it is expected to return.
+    memory_size: usize,
+    /// It gets nothing if its first block exceeds the size.
     is_strict: bool,
     /// The size is only its share of the room, so a further round may give it more.
     is_share: bool,
+    /// Its block is expected to exceed the partition's limit.
+    may_be_cut: bool,
 }
 
 impl Response<'_> {
@@ -99,7 +103,7 @@ impl Response<'_> {
             }
         }
         if let Some(claim) = turn {
-            self.budget.records.correct(claim, self.size);
+            (self.budget.records_for(self.large_size > 0)).correct(claim, self.size);
         }
         (self.granted_size, self.large_size) = (0, 0);
         self.charge();
@@ -115,7 +119,7 @@ impl Response<'_> {
         };
         self.granted_size = 0;
         self.charge();
-        let turn = self.budget.records.take_turn(claim, self.owner);
+        let turn = (self.budget.records_for(self.large_size > 0)).take_turn(claim, self.owner);
         *self.memory = timeout(TURN_TIMEOUT, turn).await.ok()?;
         self.granted_size = size;
         Some(claim)
@@ -126,8 +130,16 @@ impl Response<'_> {
         let (it, room) = (&self.partitions[at], self.room());
         let wanted = READ_SIZE_MAX.min(it.size_max.saturating_sub(it.records.len()));
         let free = room.saturating_sub(self.coming_size);
-        let may_exceed = self.size == 0 && (self.granted_size > 0 || self.has_ample_memory());
-        let is_strict = it.is_redirected() || !is_first || !may_exceed;
+        let has_memory = self.granted_size > 0 || self.has_ample_memory();
+        // Only the first batch may exceed the limits, but a block above them may hold batches that fit.
+        let may_be_cut = self.history.has_large_blocks && it.lag == Lag::Behind;
+        let is_strict =
+            it.is_redirected() || !(has_memory && (is_first && self.size == 0 || may_be_cut));
+        let needed = if may_be_cut && !is_strict {
+            READ_SIZE_MAX
+        } else {
+            wanted
+        };
         let share = share.filter(|share| is_strict && wanted > *share);
         let (size, is_share) = match (it.lag, share) {
             // Before a consumer is sent to a replica, a read checks its offset.
@@ -136,13 +148,15 @@ impl Response<'_> {
             (Lag::AtEnd, Some(share)) => (Some(share.min(free)), true),
             // Its records may be on the disk, where a small read costs as much as a large one.
             (Lag::Unknown, Some(_)) => (Some(0), true),
-            _ if wanted > free && self.coming_size > 0 => return None,
+            _ if needed > free && self.coming_size > 0 => return None,
             _ => (Some(wanted.min(free)), false),
         };
         Some(Plan {
             size,
+            memory_size: size.map_or(0, |it| it + needed - wanted),
             is_strict,
             is_share,
+            may_be_cut,
         })
     }
 
@@ -173,7 +187,7 @@ impl Response<'_> {
                     }
                 };
                 reads.push_back((at, plan, read, Instant::now() + READ_TIMEOUT));
-                self.coming_size += plan.size.unwrap_or(0);
+                self.coming_size += plan.memory_size;
             }
             self.charge();
             let Some((at, plan, read, deadline)) = reads.pop_front() else {
@@ -184,7 +198,7 @@ impl Response<'_> {
                 (timeout_at(deadline, read).await).unwrap_or(Err(FetchError::Unavailable))
             };
             let result = self.complete(at, read).await;
-            self.coming_size -= plan.size.unwrap_or(0);
+            self.coming_size -= plan.memory_size;
             if self.on_read(at, plan, result) {
                 again.push(at);
             }
@@ -225,16 +239,21 @@ impl Response<'_> {
         let (size, it) = (large.body_size(), &self.partitions[at]);
         let room = self.room().saturating_sub(self.coming_size);
         let fits = size <= room.min(it.size_max.saturating_sub(it.records.len()));
-        if it.is_redirected() {
+        let (is_first, pool) = (self.size == 0, self.budget.records_for(true));
+        if it.is_redirected() || !fits && !is_first {
             return false;
-        } else if fits || self.size == 0 && (size <= self.granted_size || self.has_ample_memory()) {
-            let size = self.memory_size + self.coming_size + size;
-            self.memory.set(size.max(self.granted_size));
-            return true;
-        } else if self.size == 0 {
+        } else if !fits && size > self.granted_size {
             self.large_size = size;
+            if pool.free(self.owner) == 0 {
+                return false;
+            }
+            // Nobody waits for that share, so this is the response's turn.
+            self.granted_size = size + self.coming_size;
+            *self.memory = pool.charge(self.owner, 0);
         }
-        false
+        let size = self.memory_size + self.coming_size + size;
+        self.memory.set(size.max(self.granted_size));
+        true
     }
 
     /// Returns whether a further round may add to the partition.
@@ -265,15 +284,24 @@ impl Response<'_> {
                 it.set_offsets(Offsets::of(&page));
                 may_be_first = true;
             }
-            Ok(Either::Right(page)) => is_cut = self.add(at, &page),
+            Ok(Either::Right(page)) => {
+                if page.reply_size() > READ_SIZE_MAX.min(it.size_max + HEADERS_SIZE) {
+                    let parts = page.parts().unwrap_or_default();
+                    let is_large = |part: &Part| matches!(part, Part::Batch { batch, .. } if batch.bytes().len() > it.size_max);
+                    self.history.has_large_blocks = !parts.first().is_some_and(is_large);
+                }
+                is_cut = self.add(at, &page);
+            }
         }
         let (it, added) = (&mut self.partitions[at], self.size - before);
-        if it.lag == Lag::Unknown {
+        let is_refused = plan.is_strict && !plan.is_share && added == 0;
+        if it.lag == Lag::Unknown || is_refused && it.has_more(self.isolation) {
             it.lag = Lag::Behind;
         }
         it.has_more(self.isolation)
             && match added {
                 0 if self.size == 0 && may_be_first => true,
+                0 if is_refused => !is_cut && self.history.has_large_blocks && !plan.may_be_cut,
                 0 => plan.is_share && !is_cut,
                 _ => !is_cut && it.size_max.saturating_sub(it.records.len()) >= added,
             }

@@ -16,6 +16,11 @@ impl Incoming<'_> {
         let ready = self.0.borrow().ready(Interest::READABLE).now_or_never();
         matches!(ready, Some(Ok(it)) if it.is_read_closed())
     }
+
+    /// It falls as a slow client reads, long before the socket is writable again.
+    pub(super) fn unsent_size(&self) -> Option<usize> {
+        ringwood_net::ring::unsent_size(self.0.borrow().as_ref())
+    }
 }
 
 impl AsyncRead for &Incoming<'_> {

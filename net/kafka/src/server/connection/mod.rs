@@ -182,7 +182,7 @@ async fn serve_requests(
     tokio::select! {
         biased;
         () = receive => {}
-        _ = connection.reply(writer, queued, disconnected) => {}
+        _ = connection.reply(incoming, writer, queued, disconnected) => {}
     }
 }
 
@@ -372,6 +372,7 @@ impl Connection<'_> {
 
     async fn reply(
         &self,
+        incoming: &Incoming<'_>,
         mut writer: impl AsyncWrite + Unpin,
         mut queued: mpsc::Receiver<Box<Queued<'_>>>,
         mut disconnected: oneshot::Receiver<()>,
@@ -480,10 +481,11 @@ impl Connection<'_> {
             charge.set(frame.memory_size() + frame.copied.capacity() - frame.copied.len());
             let (size, written_size) = (frame.len(), Cell::new(0));
             let write = frame.write(&mut writer, wanted_back(), &written_size);
+            let progress = || (written_size.get(), incoming.unsent_size());
             tokio::select! {
                 biased;
                 result = self.transfer(&owner, size, write) => result?,
-                () = budget.eviction(size, &written_size), if header.key == ApiKey::Fetch => {
+                () = budget.eviction(&charge, progress), if header.key == ApiKey::Fetch => {
                     broker.counters.stalled_consumers.fetch_add(1, Ordering::Relaxed);
                     return self.refuse("it left records unread while other consumers waited for memory");
                 }
