@@ -117,7 +117,7 @@ fn consumers_that_stop_reading_hold_up_no_other() {
     raw.produce("files", 0, record(vec![7; 23 << 20]));
     raw.produce("events", 0, record(vec![7; 900_000]));
     let large = fetch("files", &[0], 1 << 20).with_max_wait_ms(1);
-    let mut slow = [(); 2].map(|()| brokers.connect("n1"));
+    let mut slow = [(); 4].map(|()| brokers.connect("n1"));
     for raw in &mut slow {
         raw.send(12, &large);
         raw.skip(1);

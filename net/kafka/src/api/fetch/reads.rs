@@ -234,7 +234,8 @@ impl Response<'_> {
         }
     }
 
-    /// Charges a large record before it is read. Returns false if the response does not take it.
+    /// Charges a large record before it is read. Returns false if the response does not take it. Such records
+    /// leave half of the share for records to others, and then use their own.
     fn reserve(&mut self, at: usize, large: Fragments) -> bool {
         let (size, it) = (large.body_size(), &self.partitions[at]);
         let room = self.room().saturating_sub(self.coming_size);
@@ -242,7 +243,7 @@ impl Response<'_> {
         let (is_first, pool) = (self.size == 0, self.budget.records_for(true));
         if it.is_redirected() || !fits && !is_first {
             return false;
-        } else if !fits && size > self.granted_size {
+        } else if !fits && size > self.granted_size && !self.budget.allows_waiting(self.memory) {
             self.large_size = size;
             if pool.free(self.owner) == 0 {
                 return false;
