@@ -1,11 +1,12 @@
 """Measures how Kafka consumers share three Ringwood nodes.
 
-Replays read old records through one node as fast as they can. Meanwhile one kcat follows a topic with one partition,
+Replays read old records from their leader as fast as they can. Meanwhile one kcat follows a topic with one partition,
 and another a topic with 200. Needs kcat.
 """
 
 import argparse
 import itertools
+import json
 import random
 import selectors
 import socket
@@ -21,6 +22,7 @@ from statistics import median
 
 from capacity import await_health, show
 from clusters import Failure, addresses, run, run_alone, start_ringwood
+from first_pass import BALANCE_SECONDS
 
 RECORD_SIZE = 450_000
 RECORD_COUNT = 300
@@ -87,9 +89,14 @@ def measure(args: argparse.Namespace, binary: str) -> None:
         for topic, (partitions, _) in {"history": (1, 0), **FOLLOWED}.items():
             run([*client, "topic", "create", topic, f"--partitions={partitions}"])
         await_health(client)
-        kcat, address = ["kcat", "-q", "-b", cluster.bootstrap], cluster.bootstrap.split(",")[0]
+        kcat = ["kcat", "-q", "-b", cluster.bootstrap]
         subprocess.run([*kcat, "-P", "-t", "history"], input=(b"x" * RECORD_SIZE + b"\n") * RECORD_COUNT, check=True)
+        run([*client, "leader", "balance", "--yes"])
+        time.sleep(BALANCE_SECONDS)
         cluster.settle(10)
+        metadata = json.loads(run([*kcat, "-LJ", "-t", "history"]))
+        leader = metadata["topics"][0]["partitions"][0]["leader"]
+        address = next(it["name"] for it in metadata["brokers"] if (it["id"] == leader) != args.remote)
         for count, _ in itertools.product(args.replays, range(args.rounds)):
             with ThreadPoolExecutor() as pool, ExitStack() as followers:
                 results = {}
@@ -117,6 +124,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("ringwood", nargs="+", help="the binaries that serve")
     parser.add_argument("--replays", nargs="+", default=[80, 256], type=int)
+    parser.add_argument("--remote", action="store_true", help="replay through another node than the leader")
     parser.add_argument("--rounds", default=3, type=int)
     parser.add_argument("--seconds", default=10, type=float)
     parser.add_argument("--dir", default="/var/tmp", help="for temporary data")

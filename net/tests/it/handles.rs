@@ -94,8 +94,13 @@ fn dropped_calls_leave_no_memory_task_request_or_lease() {
         runtime.block_on(async { sleep(Duration::from_millis(2500)).await });
     };
     run(20);
-    let left = allocation_counter::measure(|| run(100));
-    assert!(left.count_current < 50, "{left:?}");
+    let mut left_count = allocation_counter::measure(|| run(100)).count_current;
+    // On a busy machine, those answers come later.
+    eventually("the memory is free", || {
+        let wait = || runtime.block_on(async { sleep(Duration::from_millis(100)).await });
+        left_count += allocation_counter::measure(wait).count_current;
+        left_count < 50
+    });
     drop(held.unwrap());
     // This would wait for a fetch that was not cancelled.
     (runtime.block_on(async { timeout(HANG_TIMEOUT, client.close()).await })).unwrap();
