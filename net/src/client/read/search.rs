@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use ringwood_core::id::GroupId;
 use ringwood_core::limits::FETCH_SIZE_MAX;
 use thiserror::Error;
 
@@ -17,10 +16,6 @@ use crate::client::{
 
 /// A search gives up after this many probes between damaged offsets.
 const INNER_PROBE_COUNT_MAX: u32 = 16;
-/// A scan that has read this many bytes bisects by the records' own times, if the blocks' times cannot help.
-const SCAN_SIZE_MAX: usize = 8 << 20;
-/// That bisection skips what precedes this many bytes of earlier records.
-const EARLIER_SIZE_MIN: usize = 2 << 20;
 
 /// The offsets at which a bisection has met damage.
 #[derive(Default)]
@@ -68,8 +63,6 @@ impl Client {
     /// 1970. Records without a timestamp never match.
     ///
     /// Each block holds the highest second so far, so this bisects to that second and reads from there.
-    /// If a later timestamp has been trimmed, it reads 8 MiB and then bisects by the records' own timestamps. It can then
-    /// miss a record that is followed by 2 MiB of records before `timestamp`.
     ///
     /// # Errors
     /// See [`FetchError`].
@@ -95,7 +88,6 @@ impl Client {
         let (mut low, mut high) = (0, end);
         // Records on the disks are searched first, so that a recent time needs no archive.
         let (mut archived_end, mut damage) = (0, Damage::default());
-        let mut scan_size_left = Some(SCAN_SIZE_MAX);
         while low < end {
             let may_be_local = low.max(archived_end) < high;
             let (from, size_max) = match low < high {
@@ -144,10 +136,6 @@ impl Client {
                 Err(FetchError::Trimmed { .. }) => continue,
                 page => page?,
             };
-            scan_size_left = scan_size_left.map(|it| it.saturating_sub(page.reply_size()));
-            // Without a match in the page, a later second than the wanted one is that of a trimmed record.
-            let is_misleading = scan_size_left == Some(0)
-                && (page.reaches(timestamp.saturating_add(1000))?).is_some_and(|it| it.1);
             let (messages, _) = page.decode::<StoredMessage>()?;
             if let Some(found) = messages
                 .iter()
@@ -156,51 +144,8 @@ impl Client {
                 return Ok(Some(found.offset));
             }
             low = messages.last().ok_or(rewound)?.offset + 1;
-            if is_misleading {
-                scan_size_left = None;
-                low = Box::pin(self.skip_earlier(group, low..end, timestamp, wait)).await?;
-            }
         }
         Ok(None)
-    }
-
-    /// Bisects by the records' own timestamps, and returns the offset from which to scan.
-    async fn skip_earlier(
-        &self,
-        log: GroupId,
-        offsets: Range<u64>,
-        time: i64,
-        wait: Duration,
-    ) -> Result<u64, FetchError> {
-        let (mut low, mut high) = (offsets.start, offsets.end);
-        while low < high {
-            let middle = low.midpoint(high);
-            let (mut next, mut size, mut latest) = (middle, 0, None);
-            while next < offsets.end && size < EARLIER_SIZE_MIN && latest < Some(time) {
-                let read = self.read_within(log, ReadRequest::new(next, FETCH_SIZE_MAX), wait);
-                let page = match async { self.complete(read.await?).await }.await {
-                    // The scan may not need these records.
-                    Err(FetchError::Trimmed { .. } | FetchError::Damaged) => return Ok(low),
-                    page => page?,
-                };
-                size += page.reply_size();
-                let (messages, _) = page.decode::<StoredMessage>()?;
-                next = (messages
-                    .last()
-                    .ok_or(FetchError::Rewound { offset: next })?)
-                .offset
-                    + 1;
-                latest = latest.max(messages.iter().filter_map(|it| it.message.timestamp).max());
-            }
-            if size >= EARLIER_SIZE_MIN && latest.is_some_and(|it| it < time) {
-                low = next;
-            } else if middle - low <= next - middle {
-                break;
-            } else {
-                high = middle;
-            }
-        }
-        Ok(low)
     }
 
     /// Determines whether records with an unknown outcome are stored. Any client can do this, at
