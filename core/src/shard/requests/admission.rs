@@ -11,7 +11,7 @@ use crate::line::{self, Line};
 use crate::shard::reader::{DiskLoad, FetchRequest};
 
 /// Released clients repeat a fetch that is unanswered one second after its wait, so it is answered `busy` before.
-const PATIENCE: Nanos = Nanos::from_millis(700);
+const QUEUE_TIMEOUT: Nanos = Nanos::from_millis(700);
 const SWEEP_INTERVAL: Nanos = Nanos::from_millis(100);
 /// The fetches in all lines of a shard, and in that of one connection.
 const WAITING_COUNT_MAX: usize = 1 << 16;
@@ -57,7 +57,7 @@ impl Outlet {
     fn reserve(&mut self, now: Nanos, claim: Claim, request: RequestId) {
         self.reserved_sizes[usize::from(claim.is_at_end)] += claim.size;
         self.reserved
-            .push_back((request, claim, now.after(PATIENCE)));
+            .push_back((request, claim, now.after(QUEUE_TIMEOUT)));
     }
 
     fn release(&mut self, request: RequestId) -> Option<Claim> {
@@ -167,7 +167,7 @@ impl Admission {
             return Vec::new();
         }
         (self.sweep_at, self.has_changed) = (now.after(SWEEP_INTERVAL), true);
-        let is_expired = |it: &Fetch| it.1.deadline.after(PATIENCE) <= now;
+        let is_expired = |it: &Fetch| it.1.deadline.after(QUEUE_TIMEOUT) <= now;
         let mut expired = self.line.remove(is_expired);
         for outlet in self.outlets.values_mut() {
             expired.extend(outlet.line.remove(is_expired));

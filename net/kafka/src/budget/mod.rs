@@ -138,16 +138,16 @@ impl Budget {
         // Until then, the socket's buffers fill.
         sleep(STALL_CHECK_INTERVAL).await;
         let (mut seen, mut stall) = (progress(), STALL_CHECK_INTERVAL);
-        let mut patience = Duration::from_nanos(READER_PATIENCE.0);
+        let mut stall_timeout = Duration::from_nanos(READER_PATIENCE.0);
         loop {
             sleep(STALL_CHECK_INTERVAL).await;
             stall += STALL_CHECK_INTERVAL;
             if std::mem::replace(&mut seen, progress()) != seen {
-                (stall, patience) = (Duration::ZERO, PAUSE_MAX);
+                (stall, stall_timeout) = (Duration::ZERO, PAUSE_MAX);
             }
-            charge.set(response.size * usize::from(stall >= patience));
+            charge.set(response.size * usize::from(stall >= stall_timeout));
             let has_line = || !lock(&response.pool.usage).line.is_empty();
-            if stall >= patience && charge.free() == 0 && has_line() {
+            if stall >= stall_timeout && charge.free() == 0 && has_line() {
                 return;
             }
         }
