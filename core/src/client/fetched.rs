@@ -16,6 +16,7 @@ use crate::log::block::builder::block_size;
 use crate::log::block::large::STUB_SIZE;
 use crate::log::block::message::time_mark;
 use crate::log::block::{BlockError, BlockHeader};
+use crate::log::time_index::TimeIndex;
 use crate::log::transactions::Marker;
 
 /// Reading stops after the stored Kafka batch with which their records reach this many bytes of memory.
@@ -253,6 +254,23 @@ impl FetchedBlocks {
                 block.time_mark() >= time_mark(timestamp),
             )
         }))
+    }
+
+    /// The last valid index block that describes only offsets below `end`.
+    #[must_use]
+    pub fn time_index(&self, group: GroupId, end: u64) -> Option<TimeIndex> {
+        let mut found = None;
+        for mut rest in self.slices.iter().map(|it| &it[..]) {
+            for header in headers(rest) {
+                if (header.group, header.record_count) == (group, 0) && header.first_offset.0 <= end
+                {
+                    let block = first_block(rest, self.is_verified).ok();
+                    found = block.and_then(|it| TimeIndex::of(&it)).or(found);
+                }
+                rest = &rest[header.size as usize..];
+            }
+        }
+        found
     }
 
     /// The blocks with records, if they are valid and continue the log at `from`.

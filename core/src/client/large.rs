@@ -123,6 +123,12 @@ impl Fragments {
         })
     }
 
+    /// Whether one of its records may have this timestamp or a later one.
+    #[must_use]
+    pub fn reaches(&self, timestamp: i64) -> bool {
+        self.stub.time_mark >= time_mark(timestamp)
+    }
+
     #[must_use]
     pub fn body_size(&self) -> usize {
         self.stub.body_size as usize

@@ -93,7 +93,7 @@ impl View {
         size_of::<Self>() + size_of_val(&it.index[..]) + mark_count * size_of::<(u64, u64)>()
     }
 
-    /// Reads about `size` bytes from an offset below the main log's start.
+    /// Reads about `size` bytes from an offset below the main log's start. A size of 0 only checks the offset.
     pub async fn read<L: Logs>(
         &self,
         logs: &L,
@@ -103,6 +103,8 @@ impl View {
         let Manifest { start, end, .. } = self.manifest;
         if from < start {
             return Ok(Kept::Trimmed(start));
+        } else if size == 0 {
+            return Ok(Kept::Records(Vec::new(), start));
         }
         let (records, number) = self.search(logs, from, size, Some).await?;
         let Some(last) = records.last() else {

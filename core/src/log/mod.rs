@@ -12,6 +12,7 @@
 //! | [`segment`] | per-log files of committed blocks |
 //! | `state` | per-log state derived from blocks: [`tail`], [`trims`], [`producers`] |
 //! | `meta` | small metadata files: [`pins`], [`persist`] |
+//! | `time_index` | blocks that index timestamps which are out of order |
 //! | [`offline`] | inspecting and rebuilding the files of a stopped node |
 
 pub mod block;
@@ -24,6 +25,8 @@ pub mod segment;
 pub(crate) mod state;
 #[cfg(test)]
 pub(crate) mod test_rng;
+#[doc(hidden)]
+pub mod time_index;
 
 pub use block::builder;
 pub use journal::{Journal, Store, WriteId, arena, checkpoint, flush, ring};

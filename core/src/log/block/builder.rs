@@ -46,6 +46,8 @@ pub struct BlockBuilder {
     append_count: u32,
     /// See `Block::time_mark`. Appends raise it.
     pub(crate) time_mark: u32,
+    /// The highest time mark of its own records.
+    pub(crate) own_time_mark: u32,
     /// Whether the next append may have attributes.
     pub(crate) allows_attributes: bool,
     /// Whether the next append may be a Kafka batch.
@@ -79,6 +81,7 @@ impl BlockBuilder {
             record_count: 0,
             append_count: 0,
             time_mark: 0,
+            own_time_mark: 0,
             allows_attributes: false,
             allows_batch: false,
             allows_stub: false,
@@ -180,6 +183,7 @@ impl BlockBuilder {
             };
             let mark = check_payload(header, &run[start..], allowed)?;
             self.time_mark = self.time_mark.max(mark);
+            self.own_time_mark = self.own_time_mark.max(mark);
         }
         pad(run, BLOCK_ALIGN);
         self.record_count += header.record_count;

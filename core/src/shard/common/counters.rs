@@ -35,6 +35,8 @@ pub struct Counters {
     pub read_waits: u64,
     /// Those among them that waited so long that their clients had to ask again.
     pub read_retries: u64,
+    /// Index blocks that leaders have written, because timestamps were out of order.
+    pub time_index_blocks: u64,
     /// Durable journal writes.
     pub journal_writes: u64,
     /// Their size.

@@ -8,6 +8,7 @@ use crate::log::block::opaque_append;
 use crate::log::builder::BlockStart;
 use crate::log::state::log_state::Change;
 use crate::shard::common::Slot;
+use crate::topology::Level;
 
 impl Replicas<'_> {
     /// Begins a block with space for a first append of `size` bytes; `None` if the journal is full.
@@ -39,6 +40,7 @@ impl Replicas<'_> {
     }
 
     fn propose_block(&mut self, slot: Slot) {
+        let mark = (self.replicas.journal.open_block()).map_or(0, |it| it.own_time_mark);
         // A block is empty if its only append was malformed.
         let Some(entry) = self.replicas.journal.finish_block() else {
             return;
@@ -46,11 +48,31 @@ impl Replicas<'_> {
         self.replicas.sizes.uncommitted += u64::from(entry.size);
         self.replicas.intake.on_block(self.cx.config.me, entry.size);
         let group = &mut self.replicas.groups[slot];
+        group.time_index.on_block(&entry, mark);
         group.propose(entry);
         group.on_journaled(entry.place.lsn);
         self.cx
             .stages
             .on_proposed(entry.place.lsn, entry.record_count);
+    }
+
+    /// Proposes an [index block](crate::log::time_index), if one is due. No block may be open. A search does
+    /// without one that finds the journal full.
+    pub(crate) fn put_time_index(&mut self, slot: Slot) {
+        let (group, size) = (&mut self.replicas.groups[slot], self.cx.shape.catch_up_size);
+        let (term, end) = (group.raft().term(), group.tail().next_offset().0);
+        if group.time_index.is_due(size, term, end)
+            && let mark = group.producers().state().time
+            && let Some(payload) = group.time_index.close_interval(mark)
+            && self.cx.topology.level >= Level::V3
+            && (self.open_block(slot, BlockKind::Configuration, payload.len())).is_some()
+        {
+            let journal = &mut self.replicas.journal;
+            let pushed = journal.push_opaque(&opaque_append(&payload), [&payload[..]].into_iter());
+            pushed.expect("the payload matches its header");
+            self.close_block();
+            self.cx.counters.time_index_blocks += 1;
+        }
     }
 
     /// Journals a configuration block, which the caller passes to Raft; `None` if the journal is full.

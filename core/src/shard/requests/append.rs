@@ -453,6 +453,10 @@ impl Requests<'_> {
         if !is_open || !self.replicas.journal.append_fits(size) {
             self.replicas().close_block();
             self.check_followers(&self.replicas.groups[slot])?;
+            // A stub must directly follow its fragments.
+            if !conditions.is_large {
+                self.replicas().put_time_index(slot);
+            }
             if self
                 .replicas()
                 .open_block(slot, BlockKind::Records, size)

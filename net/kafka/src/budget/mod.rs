@@ -24,6 +24,10 @@ pub(crate) const LARGE_CHECK_COUNT: u32 = 2;
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A consumer that has read some of its response may pause this long. A slow reader's window opens in steps.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// A line that has not moved for this long is probably held up by consumers that do not read.
+const PROBE_DELAY: Duration = Duration::from_millis(50);
+/// A consumer that has no turn by then gets an empty response, long before it would give up on the request.
+const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The shares, apart from that of the groups.
 pub(crate) struct Budget {
@@ -40,8 +44,10 @@ pub(crate) struct Budget {
     /// Records in unsent Fetch replies, and the reads in flight for them. Consumers that are behind take turns at it.
     pub(crate) records: Arc<Pool>,
     /// The same for responses that start with a large record, so that slow readers of those hold up no others.
+    /// It also holds the pages that connections keep for their next fetches.
     large_records: Arc<Pool>,
     /// The same for consumers at the end, while `records` is used up. It takes no record beyond a response's limits.
+    /// Consumers that have answered a probe may use half of it.
     small_records: Arc<Pool>,
     /// Those among the replies whose consumers have stopped reading.
     stalled: Arc<Pool>,
@@ -153,6 +159,28 @@ impl Budget {
         }
     }
 
+    /// Waits for a response's turn. `None` means that the consumer gets an empty response.
+    ///
+    /// If the line does not move, that response is a probe. A consumer that has stopped reading does not ask again, and
+    /// so takes no memory. One that does ask again is waiting for records, and may take its turn at the reserve.
+    pub(crate) async fn turn(
+        &self,
+        claim: Claim<u64>,
+        owner: &Owner,
+        is_large: bool,
+        is_probed: bool,
+    ) -> Option<Charge> {
+        let pool = self.records_for(is_large);
+        let reserve = self.small_records.take_turn(claim, &Owner::Probed);
+        tokio::select! {
+            biased;
+            charge = pool.take_turn(claim, owner) => Some(charge),
+            charge = reserve, if is_probed && !is_large => Some(charge),
+            () = pool.standstill(), if !is_probed => None,
+            () = sleep(TURN_TIMEOUT) => None,
+        }
+    }
+
     /// The share at which a response takes its turn.
     pub(crate) fn records_for(&self, is_large: bool) -> &Arc<Pool> {
         [&self.records, &self.large_records][usize::from(is_large)]
@@ -191,6 +219,8 @@ pub(crate) enum Owner {
     Anonymous,
     User(Arc<str>),
     Log(GroupId),
+    /// All consumers that use the reserve after a probe.
+    Probed,
 }
 
 /// A limited quantity. It admits a charge of any size while anything is free, so large requests do
@@ -208,6 +238,7 @@ struct Usage {
     total: usize,
     by_owner: BTreeMap<Owner, usize>,
     line: Line<u64, (Owner, oneshot::Sender<Charge>)>,
+    turn_count: u64,
 }
 
 /// A part of a pool, which is returned on drop.
@@ -216,6 +247,17 @@ pub(crate) struct Charge {
     pool: Arc<Pool>,
     owner: Owner,
     size: usize,
+}
+
+/// A place in a pool's line. A consumer that gives it up gets the same place when it asks again.
+struct Place<'a>(&'a Pool, Option<oneshot::Receiver<Charge>>);
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        if self.1.take().is_some() {
+            lock(&self.0.usage).line.remove(|it| it.1.is_closed());
+        }
+    }
 }
 
 impl Pool {
@@ -251,16 +293,22 @@ impl Pool {
     }
 
     /// Waits in line until something is free, and charges the claimed size.
-    pub(crate) async fn take_turn(self: &Arc<Self>, claim: Claim<u64>, owner: &Owner) -> Charge {
+    async fn take_turn(self: &Arc<Self>, claim: Claim<u64>, owner: &Owner) -> Charge {
         let (sender, turn) = oneshot::channel();
         lock(&self.usage).line.push(claim, (owner.clone(), sender));
         self.grant_turns();
-        turn.await.expect("the pool keeps its line")
+        let mut place = Place(self, Some(turn));
+        let charge = place.1.as_mut().expect("set above").await;
+        place.1 = None;
+        charge.expect("the pool keeps its line")
     }
 
-    /// Tells the line how many bytes a turn has brought.
-    pub(crate) fn correct(&self, claim: Claim<u64>, size: usize) {
-        lock(&self.usage).line.correct(claim, size);
+    /// Ends once the line has stopped moving.
+    async fn standstill(&self) {
+        let (count, mut seen) = (|| Some(lock(&self.usage).turn_count), None);
+        while std::mem::replace(&mut seen, count()) != seen {
+            sleep(PROBE_DELAY).await;
+        }
     }
 
     fn grant_turns(self: &Arc<Self>) {
@@ -268,12 +316,14 @@ impl Pool {
             let usage = &mut *lock(&self.usage);
             (usage.total < self.limit).then_some(())?;
             let (by_owner, limit) = (&usage.by_owner, Some(&self.owner_limit));
-            usage.line.pop(|_, (owner, _)| by_owner.get(owner) < limit)
+            let next = usage
+                .line
+                .pop(|_, (owner, _)| by_owner.get(owner) < limit)?;
+            usage.turn_count += 1;
+            Some(next)
         };
         while let Some((claim, (owner, sender))) = next() {
-            if !sender.is_closed() {
-                let _ = sender.send(self.charge(&owner, claim.size));
-            }
+            let _ = sender.send(self.charge(&owner, claim.size));
         }
     }
 
@@ -290,6 +340,11 @@ impl Pool {
 }
 
 impl Charge {
+    /// Tells the line how many bytes this turn has brought.
+    pub(crate) fn correct_turn(&self, claim: Claim<u64>, size: usize) {
+        lock(&self.pool.usage).line.correct(claim, size);
+    }
+
     /// What the owner could use in all, with this charge.
     pub(crate) fn available(&self) -> usize {
         self.size + self.free()
@@ -369,6 +424,37 @@ mod tests {
         }
         drop(of_alice);
         assert!(turns[0].as_mut().now_or_never().is_some());
+    }
+
+    #[tokio::test]
+    async fn a_line_that_stands_still_probes_its_consumers() {
+        let (budget, owner) = (Budget::new(0), Owner::Anonymous);
+        let turn = |reader, is_probed| {
+            let (size, is_at_end) = (MIB, false);
+            budget.turn(
+                Claim {
+                    reader,
+                    size,
+                    is_at_end,
+                },
+                &owner,
+                false,
+                is_probed,
+            )
+        };
+        let mut stalled = budget.records.charge(&owner, 64 * MIB);
+        let start = tokio::time::Instant::now();
+        assert!(turn(0, false).await.is_none());
+        assert!(start.elapsed() >= PROBE_DELAY);
+        assert!(lock(&budget.records.usage).line.is_empty());
+        // Probed consumers leave half of the reserve to those at the end.
+        let _held = [1, 2, 3, 4].map(|it| turn(it, true).now_or_never().unwrap().unwrap());
+        assert_eq!(budget.small_records.free(&owner), 4 * MIB);
+        let mut waiting = Box::pin(turn(5, true));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        stalled.set(0);
+        assert!(!budget.is_reserve(&waiting.await.unwrap()));
+        assert!(lock(&budget.small_records.usage).line.is_empty());
     }
 
     #[test]

@@ -104,7 +104,7 @@ impl Client {
             }
             loop {
                 if let Some(page) = kept.take() {
-                    if !page.kept_records().is_empty() {
+                    if !page.kept_records().is_empty() || page.from == request.from {
                         return Ok(page);
                     }
                     (request.from, cleaned) = (page.from, page.cleaned);
@@ -194,11 +194,16 @@ impl Client {
     }
 }
 
+/// Only a strict request may get no records.
+fn kept_size(request: ReadRequest) -> u32 {
+    request.size_max.max(u32::from(!request.is_strict))
+}
+
 impl Compacted {
     /// Reads from an offset that the main log, which starts at `first_offset`, has trimmed.
     async fn read_below(&self, first_offset: u64, it: ReadRequest) -> Result<Page, FetchError> {
         let closed_count = self.client.closed_count();
-        let read = compaction::read(self, first_offset, it.from, it.size_max);
+        let read = compaction::read(self, first_offset, it.from, kept_size(it));
         let (kept, view) = self.finish(read).await?;
         let bounds = self.client.stored_bounds(self.main).await?;
         let page = self.page(kept, it.from, bounds, &view);
@@ -221,7 +226,7 @@ impl Compacted {
     ) -> Result<Option<Page>, FetchError> {
         let (view, manifests) = (&cached.view, &self.client.handle.manifests);
         let read = async {
-            let kept = view.read(self, it.from, it.size_max);
+            let kept = view.read(self, it.from, kept_size(it));
             match self.borrows {
                 // Committed chunks are the same on every replica, but only the leader knows the end.
                 true => try_join(kept, self.last_kept_end()).await,
@@ -253,7 +258,7 @@ impl Compacted {
         }
     }
 
-    /// A page without records says where the main log continues. The bounds must be newer than the view.
+    /// A page at a later offset than `from` says where the main log continues. The bounds must be newer than the view.
     fn page(&self, kept: Kept, from: u64, bounds: Bounds, view: &View) -> Result<Page, FetchError> {
         let mut page = match kept {
             Kept::Records(records, start) => {

@@ -18,6 +18,7 @@ use ringwood_core::compaction::Records;
 use ringwood_core::frame::v2::fetch::STRICT;
 use ringwood_core::id::{GroupId, Nanos, Offset};
 use ringwood_core::log::block::Block;
+use ringwood_core::log::time_index::TimeIndex;
 use ringwood_core::log::transactions::{Marker, Stability};
 
 use super::{Bounds, Record};
@@ -60,7 +61,8 @@ pub struct ReadRequest {
     /// Whether it fails at once with [`FetchError::Unavailable`], and does not wait for the archive. Damage
     /// there is then reported at once too.
     pub fails_fast: bool,
-    /// Whether the page is empty if its first block exceeds `size_max`. Older nodes and kept logs ignore it.
+    /// Whether the page is empty if its first block exceeds `size_max`. Older nodes ignore it, and so do kept logs unless
+    /// `size_max` is 0.
     pub is_strict: bool,
     /// Whether the page may refer to the cache of a node in this process. The caller must then drop it soon, or once
     /// [that memory is wanted](crate::memory::wanted_back).
@@ -321,6 +323,18 @@ impl Page {
         self.reply.as_ref().map_or(0, size)
     }
 
+    /// The memory that it holds, with its decoded records.
+    #[must_use]
+    pub fn memory_size(&self) -> usize {
+        let size = |part: &Part| match part {
+            Part::Messages(it) => size_of::<Part>() + size_of_val(&it[..]),
+            Part::Batch { .. } | Part::Marker(_) => size_of::<Part>(),
+        };
+        let parts = self.parts.get().into_iter().flatten().flatten();
+        let sizes = parts.map(size).chain(self.kept.iter().map(Records::size));
+        self.reply_size() + sizes.sum::<usize>()
+    }
+
     /// Set if it holds the stub of a large append, whose records need [`Client::complete`].
     #[must_use]
     pub fn fragments(&self) -> Option<Fragments> {
@@ -422,6 +436,10 @@ impl Page {
     pub(super) fn reaches(&self, time: i64) -> Result<Option<(Range<u64>, bool)>, FetchError> {
         let reached = self.validate(|reply, log, from| reply.reaches(log, from, time));
         reached.map_err(FetchError::BadBlocks)
+    }
+
+    pub(super) fn time_index(&self, end: u64) -> Option<TimeIndex> {
+        self.reply.as_ref()?.time_index(self.log, end)
     }
 
     /// Continues a receipt's search for its records. Returns whether the search has ended.

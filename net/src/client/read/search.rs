@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+use ringwood_core::id::GroupId;
 use ringwood_core::limits::FETCH_SIZE_MAX;
+use ringwood_core::log::time_index::{SearchStep, TimeIndex, TimeSearch};
 use thiserror::Error;
 
 use super::ReadRequest;
@@ -16,6 +18,8 @@ use crate::client::{
 
 /// A search gives up after this many probes between damaged offsets.
 const INNER_PROBE_COUNT_MAX: u32 = 16;
+/// The reads after which an index block should have come.
+const INDEX_READ_COUNT_MAX: usize = 3;
 
 /// The offsets at which a bisection has met damage.
 #[derive(Default)]
@@ -62,7 +66,8 @@ impl Client {
     /// The offset of the first record whose timestamp is at least `timestamp`, in milliseconds since
     /// 1970. Records without a timestamp never match.
     ///
-    /// Each block holds the highest second so far, so this bisects to that second and reads from there.
+    /// Each block holds the highest second so far, so this bisects to that second and reads from there. After a
+    /// record with a later second, the log's index blocks tell it what to skip.
     ///
     /// # Errors
     /// See [`FetchError`].
@@ -88,7 +93,17 @@ impl Client {
         let (mut low, mut high) = (0, end);
         // Records on the disks are searched first, so that a recent time needs no archive.
         let (mut archived_end, mut damage) = (0, Damage::default());
+        let mut indexed: Option<TimeSearch> = None;
         while low < end {
+            match indexed.as_mut().map(|it| (it.next(low), it)) {
+                Some((SearchStep::End, _)) => break,
+                Some((SearchStep::Probe(offsets), search)) => {
+                    search.on_probe(Box::pin(self.find_time_index(group, offsets)).await?);
+                    continue;
+                }
+                Some((SearchStep::Scan(from), _)) => low = from,
+                None => {}
+            }
             let may_be_local = low.max(archived_end) < high;
             let (from, size_max) = match low < high {
                 true if may_be_local => (low.max(archived_end).midpoint(high), 1),
@@ -131,6 +146,12 @@ impl Client {
                 }
                 continue;
             }
+            if let Some(large) = page.fragments().filter(|it| !it.reaches(timestamp)) {
+                low = large.end.0;
+                continue;
+            }
+            // Unless the page has a match, such a later second is that of a trimmed record.
+            let is_hidden = (page.reaches(timestamp.saturating_add(1000))?).is_some_and(|it| it.1);
             let page = match self.complete(page).await {
                 // The next read finds the new start.
                 Err(FetchError::Trimmed { .. }) => continue,
@@ -144,6 +165,33 @@ impl Client {
                 return Ok(Some(found.offset));
             }
             low = messages.last().ok_or(rewound)?.offset + 1;
+            if is_hidden && indexed.is_none() {
+                indexed = Some(TimeSearch::new(low..end, timestamp, low - from));
+            }
+        }
+        Ok(None)
+    }
+
+    /// An index block that directly follows one of these offsets.
+    async fn find_time_index(
+        &self,
+        log: GroupId,
+        offsets: Range<u64>,
+    ) -> Result<Option<TimeIndex>, FetchError> {
+        let mut from = offsets.start;
+        for _ in 0..INDEX_READ_COUNT_MAX {
+            let request = ReadRequest::new(from, FETCH_SIZE_MAX);
+            let page = match self.read_within(log, request, Duration::ZERO).await {
+                // The archive has no index blocks, and the search may not need these records.
+                Err(FetchError::Unavailable | FetchError::Trimmed { .. } | FetchError::Damaged) => {
+                    break;
+                }
+                page => page?,
+            };
+            match (page.time_index(offsets.end), page.extent()) {
+                (None, Some(it)) if it.offsets.end < offsets.end => from = it.offsets.end,
+                (index, _) => return Ok(index),
+            }
         }
         Ok(None)
     }

@@ -167,22 +167,25 @@ async fn append_timed(log: &Log, times: impl Iterator<Item = i64>) {
 }
 
 #[tokio::test]
-async fn a_search_by_time_is_exact_after_a_future_record_was_trimmed() {
+async fn a_search_by_time_is_exact_and_reads_little_after_a_future_record_was_trimmed() {
     const BASE: i64 = 1_700_000_000_000;
     let (client, _cluster, _dir) = start().await;
     let time = |offset| match offset {
         0 => BASE * 1000,
         // Only this record has the last wanted time.
-        200 => BASE + 2_000_000,
+        700 => BASE + 2_000_000,
         _ if offset % 7 == 3 => 0,
         // Neighbours are out of order.
         _ => BASE + 1000 * (offset ^ 1),
     };
-    append_timed(&client.log("a"), (0..400).map(time)).await;
+    append_timed(&client.log("a"), (0..800).map(time)).await;
     client.trim("a", 1).await.unwrap();
-    for wanted in [1, 50, 2000].map(|it| BASE + 1000 * it) {
-        let first = (1..400).find(|it| time(*it) >= wanted).map(|it| it as u64);
+    for wanted in [1, 50, 555, 2000, 3000].map(|it| BASE + 1000 * it) {
+        COUNTS.take();
+        let first = (1..800).find(|it| time(*it) >= wanted).map(|it| it as u64);
         assert_eq!(client.offset_at_time("a", wanted).await, Ok(first));
+        let size = COUNTS.take().fetched_size;
+        assert!(size < 30_000_000, "{size} bytes for {first:?}");
     }
 }
 

@@ -52,6 +52,18 @@ impl Raw {
         Self(Box::new(open(address)))
     }
 
+    /// Loopback's buffers take megabytes. These are as small as those of a Java consumer on Ethernet.
+    pub fn connect_with_small_buffers(address: &str) -> Self {
+        let address: SocketAddr = address.parse().unwrap();
+        let domain = socket2::Domain::for_address(address);
+        let socket = socket2::Socket::new(domain, socket2::Type::STREAM, None).unwrap();
+        socket.set_recv_buffer_size(64 << 10).unwrap();
+        socket.set_tcp_mss(1460).unwrap();
+        socket.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
+        socket.connect(&address.into()).unwrap();
+        Self(Box::new(TcpStream::from(socket)))
+    }
+
     /// For a broker that may be down or paused. `timeout` applies to each read and write.
     pub fn try_connect(address: &str, timeout: Duration) -> io::Result<Self> {
         let stream = TcpStream::connect_timeout(&address.parse().unwrap(), timeout)?;

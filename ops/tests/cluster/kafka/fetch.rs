@@ -122,8 +122,9 @@ fn consumers_that_stop_reading_hold_up_no_other() {
         raw.send(12, &large);
         raw.skip(1);
     }
-    // They have used up the memory for large records, and another consumer waits for it.
+    // They have used up the memory for large records, and another consumer waits for it after a probe.
     let mut waiting = brokers.connect("n1");
+    waiting.call(12, &large);
     waiting.send(12, &large);
     let mut events = fetch("events", &[0], 1 << 20);
     for _ in 0..30 {
@@ -142,4 +143,51 @@ fn consumers_that_stop_reading_hold_up_no_other() {
         waiting.send(12, &large);
         records(&response.responses[0].partitions[0]).len() == 1
     });
+}
+
+#[test]
+fn hundreds_of_consumers_that_stop_reading_delay_no_replay() {
+    let http = unused_address();
+    let brokers = Brokers::start(1, &format!("--http {http}"));
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 1, 1, &[]);
+    for _ in 0..8 {
+        raw.produce("t", 0, record(vec![7; 1_000_000]));
+    }
+    let mut stalled =
+        Vec::from_iter((0..200).map(|_| Raw::connect_with_small_buffers(&brokers.addresses["n1"])));
+    for raw in &mut stalled {
+        raw.send(12, &fetch("t", &[0], 1 << 20));
+    }
+    let used = || scrape(&http)["kafka_memory_bytes{for=\"records\"}"];
+    eventually("the share is used up", || used() > 60e6);
+    let mut request = fetch("t", &[0], 1 << 20);
+    while request.topics[0].partitions[0].fetch_offset < 8 {
+        consume(&mut raw, &mut request);
+    }
+    assert_eq!(scrape(&http)["kafka_stalled_consumers_total"] as u64, 0);
+}
+
+#[test]
+fn a_block_above_the_limit_is_read_once_unless_it_is_trimmed() {
+    let http = unused_address();
+    let brokers = Brokers::start(1, &format!("--http {http}"));
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 30, 1, &[]);
+    for index in 0..30 {
+        (brokers.fleet).run(&format!("append t-{index} --count 4000 --size 250"));
+    }
+    let (mut request, mut count) = (fetch("t", &[0; 30], 64 << 10).with_max_wait_ms(1), 0);
+    while count < 120_000 {
+        count += consume(&mut raw, &mut request).iter().sum::<usize>();
+    }
+    let read = || scrape(&http)["read_bytes_total"];
+    eventually("the metrics are fresh", || read() >= 30e6);
+    assert!(read() < 36e6, "{} bytes", read());
+
+    request = fetch("t", &[0; 3], 1000);
+    assert!(consume(&mut raw, &mut request)[2] < 10);
+    brokers.fleet.run("log trim t-2 --before 3000");
+    let response = raw.call(12, &request).responses.remove(0);
+    assert_eq!(response.partitions[2].error_code, 1, "out of range");
 }

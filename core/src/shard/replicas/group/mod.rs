@@ -14,6 +14,7 @@ use super::lease::Lease;
 use super::segment_map::SegmentMap;
 use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Offset, ProducerId, Term};
 use crate::log::producers::Producers;
+use crate::log::time_index::TimeIndexWriter;
 use crate::log::trims::Trims;
 use crate::log::{Doubt, Entry, Tail};
 use crate::raft::{ProposeRefusal, Raft};
@@ -59,6 +60,7 @@ pub(crate) struct Group {
     /// The last block that was offered to the cache's index, and whether `ReplicasState::unindexed` lists the log.
     pub(crate) indexed: Index,
     pub(crate) is_unindexed: bool,
+    pub(super) time_index: TimeIndexWriter,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -114,6 +116,7 @@ impl Group {
             is_dirty: false,
             indexed: Index(0),
             is_unindexed: false,
+            time_index: TimeIndexWriter::default(),
         }
     }
 

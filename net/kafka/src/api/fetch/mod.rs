@@ -3,6 +3,7 @@
 
 mod entry;
 mod reads;
+mod remainders;
 pub(crate) mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::entry::{Entry, Lag};
 pub(crate) use self::reads::MEMORY_DIVISOR;
+use self::remainders::Remainders;
 use crate::budget::{Budget, Charge, Owner};
 use crate::cluster::Cluster;
 use crate::cluster::survey::View;
@@ -37,6 +39,8 @@ const ENDS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A partition that waits for the archive is read again after a pause, which doubles up to the second.
 const COLD_PAUSE_MIN: Duration = Duration::from_millis(2);
 const COLD_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// A connection forgets its lags beyond this many logs, unless its requests list about as many.
+const LAG_COUNT_MAX: usize = 4096;
 
 /// A response, and in the order of its partitions their records and where they were read.
 #[derive(Default)]
@@ -69,6 +73,9 @@ struct History {
     has_large_blocks: bool,
     /// The first log whose records it has left out. The next response starts there, so each partition advances.
     resume_at: Option<GroupId>,
+    remainders: Remainders,
+    /// Since its last records, the consumer has had an empty response that tests whether it reads.
+    is_probed: bool,
 }
 
 /// A response in the making.
@@ -364,6 +371,10 @@ impl Response<'_> {
     fn update_history(&mut self, first: usize) {
         let (history, (last, rest)) = (&mut *self.history, self.partitions.split_at(first));
         (history.is_behind, history.resume_at) = (false, None);
+        history.is_probed &= self.size == 0;
+        if history.lags.len() > LAG_COUNT_MAX.max(2 * self.partitions.len()) {
+            history.lags.clear();
+        }
         for it in rest.iter().chain(last).filter(|it| it.offsets.is_some()) {
             let has_more = it.has_more(self.isolation);
             (history.lags).insert(it.group, if has_more { Lag::Behind } else { Lag::AtEnd });

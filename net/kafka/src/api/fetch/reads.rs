@@ -14,10 +14,11 @@ use ringwood_core::client::{Fragments, Part};
 use ringwood_core::limits::FETCH_SIZE_MAX;
 use ringwood_core::line::Claim;
 use ringwood_net::client::{Ends, FetchError, Page};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::Response;
 use super::entry::Lag;
+use super::remainders::has_room;
 use crate::cluster::partition::{Partition, request};
 use crate::cluster::racks::Replica;
 use crate::cluster::tails::Offsets;
@@ -37,8 +38,6 @@ const FULL_PART: usize = 8;
 const PARALLEL_COUNT_MAX: usize = 256;
 /// How long a partition that has a quorum, but does not answer, may delay the others.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// A consumer that has no turn by then gets an empty response, long before it would give up on the request.
-const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One read of a partition.
 #[derive(Clone, Copy)]
@@ -53,6 +52,8 @@ struct Plan {
     is_share: bool,
     /// Its block is expected to exceed the partition's limit.
     may_be_cut: bool,
+    /// It only checks the offset and gets the ends, because the connection has kept the records.
+    uses_remainder: bool,
 }
 
 impl Response<'_> {
@@ -103,7 +104,7 @@ impl Response<'_> {
             }
         }
         if let Some(claim) = turn {
-            (self.budget.records_for(self.large_size > 0)).correct(claim, self.size);
+            self.memory.correct_turn(claim, self.size);
         }
         (self.granted_size, self.large_size) = (0, 0);
         self.charge();
@@ -119,10 +120,24 @@ impl Response<'_> {
         };
         self.granted_size = 0;
         self.charge();
-        let turn = (self.budget.records_for(self.large_size > 0)).take_turn(claim, self.owner);
-        *self.memory = timeout(TURN_TIMEOUT, turn).await.ok()?;
+        let (is_large, is_probed) = (self.large_size > 0, self.history.is_probed);
+        let turn = self
+            .budget
+            .turn(claim, self.owner, is_large, is_probed)
+            .await;
+        self.history.is_probed |= turn.is_none();
+        *self.memory = turn?;
         self.granted_size = size;
         Some(claim)
+    }
+
+    /// Whether blocks above their partitions' limits are worth reading now.
+    fn reads_large_blocks(&self) -> bool {
+        // Decoded records take about as much again.
+        let size = 2 * (self.coming_size + READ_SIZE_MAX);
+        let remainders = &self.history.remainders;
+        self.history.has_large_blocks
+            && (remainders.is_empty() || has_room(self.budget, self.owner, size))
     }
 
     /// `None` if the read must wait for the results of those before it.
@@ -132,7 +147,8 @@ impl Response<'_> {
         let free = room.saturating_sub(self.coming_size);
         let has_memory = self.granted_size > 0 || self.has_ample_memory();
         // Only the first batch may exceed the limits, but a block above them may hold batches that fit.
-        let may_be_cut = self.history.has_large_blocks && it.lag == Lag::Behind;
+        let remainder = (self.history.remainders).get(it.source(self.isolation), it.next);
+        let may_be_cut = it.lag == Lag::Behind && self.reads_large_blocks() || remainder.is_some();
         let is_strict =
             it.is_redirected() || !(has_memory && (is_first && self.size == 0 || may_be_cut));
         let needed = if may_be_cut && !is_strict {
@@ -157,6 +173,7 @@ impl Response<'_> {
             is_strict,
             is_share,
             may_be_cut,
+            uses_remainder: remainder.is_some() && size > Some(0),
         })
     }
 
@@ -177,9 +194,10 @@ impl Response<'_> {
                         Either::Left(cluster.client().recent_ends(it.group).map_ok(Either::Left))
                     }
                     Some(size) => {
-                        let size = size + HEADERS_SIZE * usize::from(size > 0);
+                        let is_empty = size == 0 || plan.uses_remainder;
+                        let size = if is_empty { 0 } else { size + HEADERS_SIZE };
                         let mut request = request(it.next, size, self.isolation);
-                        request.is_strict = plan.is_strict;
+                        request.is_strict = plan.is_strict || plan.uses_remainder;
                         request.reader = self.history.consumer as u16;
                         let source = it.source(self.isolation);
                         let read = cluster.tails().read(&it.log, source, request);
@@ -285,6 +303,15 @@ impl Response<'_> {
                 it.set_offsets(Offsets::of(&page));
                 may_be_first = true;
             }
+            Ok(Either::Right(ends)) if plan.uses_remainder => {
+                let source = it.source(self.isolation);
+                let Some(kept) = self.history.remainders.get(source, it.next) else {
+                    return true;
+                };
+                is_cut = self.add(at, &kept.0);
+                self.partitions[at].set_offsets(Offsets::of(&ends));
+                (self.history.remainders).advance(source, &kept.0, self.partitions[at].next);
+            }
             Ok(Either::Right(page)) => {
                 if page.reply_size() > READ_SIZE_MAX.min(it.size_max + HEADERS_SIZE) {
                     let parts = page.parts().unwrap_or_default();
@@ -292,8 +319,18 @@ impl Response<'_> {
                     self.history.has_large_blocks = !parts.first().is_some_and(is_large);
                 }
                 is_cut = self.add(at, &page);
+                if is_cut {
+                    let (it, budget) = (&self.partitions[at], (self.budget, self.owner));
+                    (self.history.remainders).keep(
+                        budget,
+                        it.source(self.isolation),
+                        page,
+                        it.next,
+                    );
+                }
             }
         }
+        let reads_large_blocks = self.reads_large_blocks();
         let (it, added) = (&mut self.partitions[at], self.size - before);
         let is_refused = plan.is_strict && !plan.is_share && added == 0;
         if it.lag == Lag::Unknown || is_refused && it.has_more(self.isolation) {
@@ -302,7 +339,7 @@ impl Response<'_> {
         it.has_more(self.isolation)
             && match added {
                 0 if self.size == 0 && may_be_first => true,
-                0 if is_refused => !is_cut && self.history.has_large_blocks && !plan.may_be_cut,
+                0 if is_refused => !is_cut && reads_large_blocks && !plan.may_be_cut,
                 0 => plan.is_share && !is_cut,
                 _ => !is_cut && it.size_max.saturating_sub(it.records.len()) >= added,
             }

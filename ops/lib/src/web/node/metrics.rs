@@ -151,6 +151,7 @@ impl Scrape {
         out.counter("read_disk_bytes", "Bytes read from the disk for readers, including read-ahead.", self.sum(|it| it.counters.read_disk_bytes))?;
         out.counter("read_disk_requests", "Requests to the disk for readers, including read-ahead.", self.sum(|it| it.counters.read_disk_requests))?;
         out.counter("read_copied_bytes", "Bytes that shards copied in memory for readers.", self.sum(|it| it.counters.read_copied_bytes))?;
+        out.counter("time_index_blocks", "Blocks that index the timestamps of records, because an earlier record has a later one.", self.sum(|it| it.counters.time_index_blocks))?;
         out.counter("read_waits", "Fetches that have waited in line for their turn.", self.sum(|it| it.counters.read_waits))?;
         out.counter("read_retries", "Fetches that waited in line so long that their clients had to ask again.", self.sum(|it| it.counters.read_retries))?;
         out.counter("read_cache_hit_bytes", "Bytes returned to readers that were in the read cache.", self.sum(|it| it.counters.read_hit_bytes))?;
