@@ -422,6 +422,9 @@ pub struct ReplicaSummary {
     /// It lacks blocks that no peer has supplied. Release 0.1.4 omits it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_lost_blocks: bool,
+    /// It has damage that is not repaired yet, or its files are not checked yet. Release 0.1.5 omits it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_damaged: bool,
 }
 
 /// Where a replica's log ends, committed or not. The greatest wins the election after an accepted loss.

@@ -285,6 +285,7 @@ impl Cluster {
                 Request::AllocateSlab(_) | Request::FreeSlab(_) => {}
                 Request::Report(_) | Request::Clocks(_) | Request::Leadership(..) => {}
                 Request::Expand(..)
+                | Request::CheckFiles(_)
                 | Request::ColdRead(_)
                 | Request::Imported(_)
                 | Request::Redial(..)

@@ -1,7 +1,7 @@
 """Measures how Kafka consumers share three Ringwood nodes.
 
 Replays read old records from their leader as fast as they can. Meanwhile one kcat follows a topic with one partition,
-and another a topic with 200. Needs kcat.
+and two others topics with 200. Needs kcat.
 """
 
 import argparse
@@ -27,8 +27,8 @@ from first_pass import BALANCE_SECONDS
 RECORD_SIZE = 450_000
 RECORD_COUNT = 300
 # Each followed topic's partitions, and the records that it gets at a time.
-FOLLOWED = {"narrow": (1, 1), "wide": (200, 40)}
-SEND_SECONDS = 0.25
+FOLLOWED = {"narrow": (1, 1), "sparse": (200, 1), "wide": (200, 40)}
+SEND_SECONDS = 0.08
 
 
 def fetch(offset: int) -> bytes:
@@ -111,12 +111,13 @@ def measure(args: argparse.Namespace, binary: str) -> None:
                 while not sizes.done():
                     for topic, (partitions, at_once) in FOLLOWED.items():
                         produce(topic, random.sample(range(partitions), at_once), address)
-                    time.sleep(SEND_SECONDS)
+                        time.sleep(SEND_SECONDS)
                 time.sleep(2)
-            narrow, wide = (1e3 * median(delay for at, delay in it.result() if at > began + 1) for it in results.values())
+            narrow, sparse, wide = (1e3 * median(delay for at, delay in it.result() if at > began + 1) for it in results.values())
             show(f"{binary}, {count} replays", {
                 "MB/s": sum(sizes.result()) / 1e6 / args.seconds, "slowest/fastest": min(sizes.result()) / max(sizes.result()),
-                "narrow ms": narrow, "wide ms": wide, "wide/narrow": wide / narrow,
+                "narrow ms": narrow, "sparse ms": sparse, "wide ms": wide,
+                "sparse/narrow": sparse / narrow, "wide/narrow": wide / narrow,
             })
 
 

@@ -105,6 +105,13 @@ impl Batch {
         Self::new(index, evicted.chain(large), &small, true)
     }
 
+    /// Moves the oldest packed writes into their segments' files, and deletes the packs that this empties.
+    #[must_use]
+    pub fn evict(index: &PackIndex) -> Self {
+        let oldest = index.oldest(EVICTED_COUNT_MAX).into_iter();
+        Self::new(index, oldest.map(|it| (it, None)), &[], true)
+    }
+
     /// Moves a segment's packed writes into its file. It must end before the file is replaced, and goes on
     /// if a corrupt file refuses the merge, because the replacement has the data.
     #[must_use]

@@ -28,9 +28,12 @@ pub(super) const PACKED_SIZE_MAX: usize = 64 << 10;
 /// size 0 at position 0 thus records that the segment file has all data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    pub(super) segment: Segment,
-    pub(super) position: u64,
-    pub(super) size: u32,
+    /// The segment.
+    pub segment: Segment,
+    /// The position in it.
+    pub position: u64,
+    /// The bytes that it replaces there.
+    pub size: u32,
     /// Without the trailing zeros.
     pub(super) stored_size: u32,
 }
@@ -69,8 +72,15 @@ pub(super) fn encode(writes: &[(Segment, u64, &[u8])], pack: &mut Vec<u8>) -> Ve
     entries
 }
 
+/// Whether both copies of the header in a pack's first [`DATA_AT`] bytes are valid.
+#[must_use]
+pub fn is_whole(start: &[u8]) -> bool {
+    (start.chunks(HEADER_SIZE)).all(|copy| decode(copy).is_some())
+}
+
 /// The entries in the first valid copy of the header.
-pub(super) fn decode(start: &[u8]) -> Option<Vec<Entry>> {
+#[must_use]
+pub fn decode(start: &[u8]) -> Option<Vec<Entry>> {
     let mut copies = start.chunks_exact(HEADER_SIZE).take(2);
     copies.find_map(|header| {
         let mut rest = header.strip_prefix(MAGIC)?;

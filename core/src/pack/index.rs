@@ -159,6 +159,11 @@ impl PackIndex {
         self.packs.keys().next_back().copied()
     }
 
+    /// The numbers of the packs, in order.
+    pub fn numbers(&self) -> impl Iterator<Item = u64> {
+        self.packs.keys().copied()
+    }
+
     /// The number of packs.
     #[must_use]
     pub fn pack_count(&self) -> usize {

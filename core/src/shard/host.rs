@@ -8,7 +8,8 @@ use bytes::{Bytes, BytesMut};
 
 use super::upkeep::Need;
 use super::{
-    ColdRead, ColdResult, DeferredReply, Effects, LoadId, ReadBuffer, Shard, Share, Slab, SpanPart,
+    ColdRead, ColdResult, DeferredReply, Effects, FileCheck, FileReport, LoadId, ReadBuffer, Shard,
+    Share, Slab, SpanPart,
 };
 use crate::archive::{Import, ImportError, Imported, Offer};
 use crate::clocks::Clocks;
@@ -51,6 +52,10 @@ pub enum Event<'a> {
     ReadCacheSize(usize),
     /// The file system cannot link journal files, so all segments are copied from now on.
     CannotLink,
+    /// The host answers [`Request::CheckFiles`] from now on. The shard asks at once, and with each scrub.
+    OffersFileChecks,
+    /// The answer; `None` if the host lacked a resource.
+    FilesChecked(Option<FileReport>),
     /// The totals of the shared files, for metrics.
     SharedUsage(Usage),
     /// Answers [`Request::Expand`]. `None` tells the client to retry.
@@ -80,6 +85,8 @@ pub enum Request {
     FreeSlab(Slab),
     /// Make a journal file a shared file.
     Share(Share),
+    /// Check and repair the files that only a start reads.
+    CheckFiles(Box<FileCheck>),
     /// Pass this on to the catalog.
     Report(Report),
     /// The peer only needs wire version 1. Dial it again at once.
@@ -174,6 +181,8 @@ impl Shard {
                 parts.iter().for_each(|it| self.reader().on_span_read(it));
             }
             Event::CannotLink => self.storage.set_sharing(None, 0),
+            Event::OffersFileChecks => self.repair().on_file_checks_offered(),
+            Event::FilesChecked(report) => self.repair().on_files_checked(report),
             Event::SharedUsage(usage) => self.cx.counters.shared = usage,
             Event::Expanded(reply, blocks) => {
                 let payload = blocks.map(|it| [it].into_iter().collect());

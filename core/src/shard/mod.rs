@@ -69,6 +69,8 @@ pub use query::Query;
 #[doc(hidden)]
 pub use reader::{ReadBuffer, SpanPart};
 #[doc(hidden)]
+pub use repair::{FileCheck, FileReport, Occasion};
+#[doc(hidden)]
 pub use requests::{ColdRead, ColdResult, DeferredReply};
 pub use shape::Shape;
 pub(crate) use status::limit_alarms;
@@ -173,7 +175,7 @@ impl Shard {
     pub const ELECTION_TIMEOUTS: (Nanos, Nanos) = (peers::ELECTION_MIN, peers::ELECTION_MAX);
 
     /// How many of `left` bytes the host writes now in the background; `None` if it must wait. Zeros for
-    /// [`Query::slot_to_fill`] must keep up with the journal, and copies out of shared files yield to it.
+    /// [`Query::slot_to_fill`] must keep up with the journal, as must overdue copies out of shared files.
     #[doc(hidden)]
     pub fn pace_write(&mut self, left: u64, keeps_up: bool) -> Option<u64> {
         let (pace, shape) = (&mut self.cx.pace, &self.cx.shape);

@@ -121,8 +121,8 @@ impl<'a> Query<'a> {
         let stalls = self.0.replication.has_stalled_disk(self.0.cx.now);
         let groups = &self.0.replicas.groups;
         let lost = Vec::from_iter(self.0.repair.with_lost_blocks().map(|it| groups[it].id()));
-        (groups.iter())
-            .map(|group| ReplicaSummary {
+        (groups.slots().into_iter().map(|slot| (slot, &groups[slot])))
+            .map(|(slot, group)| ReplicaSummary {
                 group: group.id(),
                 size: group.segments().size()
                     + group
@@ -140,6 +140,7 @@ impl<'a> Query<'a> {
                 has_open_transaction: !group.producers().state().transactions.open.is_empty(),
                 term: group.raft().term().0,
                 has_lost_blocks: lost.contains(&group.id()),
+                is_damaged: self.0.repair.is_damaged(slot),
             })
             .collect()
     }

@@ -49,6 +49,8 @@ pub trait ReadDisk {
     fn size(&self, name: Name) -> Result<Option<u64>, Self::Error>;
     /// Reads into zeroed memory. Missing and unreadable bytes stay zero.
     fn read(&self, name: Name, position: u64, target: &mut [u8]) -> Result<Found, Self::Error>;
+    /// Makes the next read of a file come from the disk, and not from a cache.
+    fn uncache(&self, _name: Name) {}
 }
 
 /// Blocking changes. Each is durable when it returns, unless it says otherwise.
@@ -57,7 +59,7 @@ pub trait WriteDisk: ReadDisk {
     fn is_transient(error: &Self::Error) -> bool;
     /// Gives the journal file in `slot` the name of a shared file. The journal must not overwrite it afterwards.
     fn link(&mut self, slot: u32, file: u64) -> Result<(), Self::Error>;
-    /// Writes a table or a map. A crash leaves the old map or the new one.
+    /// Writes a table or a map. A crash leaves the old one or the new one, or a torn table without its file.
     fn put(&mut self, name: Name, bytes: &[u8]) -> Result<(), Self::Error>;
     /// Writes whole sectors to a segment's file, which must exist.
     fn write(&mut self, segment: Segment, position: u64, bytes: &[u8]) -> Result<(), Self::Error>;
@@ -69,13 +71,33 @@ pub trait WriteDisk: ReadDisk {
 
 /// Reads a table or a map; `None` if it is missing, corrupt or another file's.
 pub(super) fn read_list<D: ReadDisk>(disk: &D, name: Name) -> Result<Option<SpanList>, D::Error> {
+    Ok(decode(&read_whole(disk, name)?, name))
+}
+
+/// The same from the disk itself, and whether both copies are valid.
+pub(super) fn read_copies<D: ReadDisk>(
+    disk: &D,
+    name: Name,
+) -> Result<(Option<SpanList>, bool), D::Error> {
+    disk.uncache(name);
+    let bytes = read_whole(disk, name)?;
+    let list = decode(&bytes, name);
+    let is_whole = list.as_ref().is_some_and(|it| it.encode() == bytes);
+    Ok((list, is_whole))
+}
+
+fn read_whole<D: ReadDisk>(disk: &D, name: Name) -> Result<Vec<u8>, D::Error> {
     let Some(size) = disk.size(name)?.filter(|size| *size <= LIST_SIZE_MAX) else {
-        return Ok(None);
+        return Ok(Vec::new());
     };
     let mut bytes = vec![0; size as usize];
     disk.read(name, 0, &mut bytes)?;
+    Ok(bytes)
+}
+
+fn decode(bytes: &[u8], name: Name) -> Option<SpanList> {
     let belongs = |span: &Span| [Name::Table(span.file), Name::Map(span.segment)].contains(&name);
-    Ok(SpanList::decode(&bytes).filter(|list| list.spans.iter().all(belongs)))
+    SpanList::decode(bytes).filter(|list| list.spans.iter().all(belongs))
 }
 
 /// Fills in a span's part of `bytes`, which hold the segment from `position` on. They stay as they are if the

@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | A span is in its map before its table leaves the newest [`TABLE_COUNT`]. | A start reads no other tables. |
 //! | A map cancels a span before another write takes its position. | A crash can lose the span's checkpoint. |
-//! | A segment's spans are copied into its file and cancelled before a rebuilt file replaces it. | The new file has other positions. |
+//! | A segment's spans are cancelled before a rebuilt file replaces it. | The new file has other positions. |
 //! | A file is deleted once each of its spans is deleted, cancelled or copied into its segment. | A span without its file is read from the segment, so no map changes. |
 //! | A table is durable before its file has a name, and is deleted after it. | A file without a table is then damaged, and is kept. |
 //! | File numbers only rise. | Maps may name deleted files. |
@@ -16,12 +16,13 @@
 //! The functions that take a disk block on it. A node calls them on worker threads, and the simulator runs the
 //! same code.
 
+mod check;
 mod disk;
 mod joint;
 mod lookup;
 mod space;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::bugs::{self, Bug};
@@ -29,6 +30,7 @@ use crate::id::GroupId;
 use crate::limits::SEGMENT_WRITE_SIZE;
 use crate::log::segment::span::{Segment, SpanList};
 pub use crate::log::segment::span::{Span, Usage};
+pub use check::{Covered, Findings};
 pub use disk::{Found, Name, ReadDisk, WriteDisk};
 use disk::{copy, read_list};
 pub use joint::{Announcements, JointRead};
@@ -58,6 +60,8 @@ struct State {
     /// For each log of the shard: its segments below this number are deleted.
     first_segments: BTreeMap<GroupId, u32>,
     space: Space,
+    /// The tables and maps that the last check could not repair.
+    lost_lists: BTreeSet<Name>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -78,8 +82,8 @@ impl SharedFiles {
         }
         let state = State {
             next_file: files.last().map_or(0, |file| file.saturating_add(1)),
-            first_segments: BTreeMap::new(),
             space: Space::new(&files),
+            ..State::default()
         };
         Ok(Self {
             lookup: Mutex::new(lookup),
@@ -129,7 +133,12 @@ impl SharedFiles {
         let mut list = read_list(disk, Name::Map(segment))?.unwrap_or_default();
         recent.retain(|span| span.file >= list.next_file);
         let is_complete = recent.is_empty();
-        list.spans.extend(recent);
+        for span in recent {
+            // If the map is lost, so is its record that a later span has cancelled earlier ones.
+            let count = (list.spans).partition_point(|it| it.range().end <= span.range().start);
+            list.spans.truncate(count);
+            list.spans.push(span);
+        }
         Ok((list, is_complete))
     }
 
@@ -252,12 +261,26 @@ impl SharedFiles {
     /// Makes a segment's file independent of shared files. Call it before the file is replaced. It goes on if a
     /// corrupt file refuses the copy, because the replacement has the data.
     pub fn detach<D: WriteDisk>(&self, disk: &mut D, segment: Segment) -> Result<(), D::Error> {
+        self.drop_spans(disk, segment, true)
+    }
+
+    /// Like [`detach`](Self::detach), but leaves holes in the file. A crash must not prevent its replacement.
+    pub fn cancel<D: WriteDisk>(&self, disk: &mut D, segment: Segment) -> Result<(), D::Error> {
+        self.drop_spans(disk, segment, false)
+    }
+
+    fn drop_spans<D: WriteDisk>(
+        &self,
+        disk: &mut D,
+        segment: Segment,
+        copies: bool,
+    ) -> Result<(), D::Error> {
         let state = &mut *lock(&self.state);
         if !lock(&self.lookup).has_files || bugs::is_on(Bug::SpansSurviveReplacement) {
             return Ok(());
         }
         let (list, _) = self.resolve(disk, segment)?;
-        for span in &list.spans {
+        for span in list.spans.iter().filter(|_| copies) {
             for start in span.range().step_by(SEGMENT_WRITE_SIZE) {
                 let end = span.range().end.min(start + SEGMENT_WRITE_SIZE as u64);
                 match copy(disk, span, start..end, true) {

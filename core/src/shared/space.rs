@@ -31,7 +31,7 @@ pub enum Next {
     Copy,
     /// After about a second.
     Later,
-    /// After another call has changed the files, or the disk has filled up.
+    /// After another call has changed the files, or the disk's free space has shrunk.
     Never,
 }
 
@@ -90,6 +90,14 @@ impl Space {
             uncounted_below: files.last().map_or(0, |file| file.saturating_add(1)),
             ..Self::default()
         }
+    }
+
+    pub(super) fn numbers(&self) -> Vec<u64> {
+        self.files.keys().copied().collect()
+    }
+
+    pub(super) fn has(&self, number: u64) -> bool {
+        self.files.contains_key(&number)
     }
 
     /// The file that has `age` newer ones.
@@ -242,7 +250,10 @@ impl SharedFiles {
     }
 
     /// The segments that have spans.
-    fn all_segments<D: ReadDisk>(&self, disk: &D) -> Result<BTreeSet<Segment>, D::Error> {
+    pub(super) fn all_segments<D: ReadDisk>(
+        &self,
+        disk: &D,
+    ) -> Result<BTreeSet<Segment>, D::Error> {
         // In this order, a span that moves into its map meanwhile is found.
         let mut segments = BTreeSet::from_iter(lock(&self.lookup).recent_segments());
         for group in disk.groups()? {

@@ -310,6 +310,7 @@ impl Node {
                 // Tests read the roles from the replicas.
                 Request::Leadership(..) => {}
                 Request::Imported(_)
+                | Request::CheckFiles(_)
                 | Request::Redial(..)
                 | Request::Refused(..)
                 | Request::Exclude(_) => panic!("no test causes {request:?}"),

@@ -368,6 +368,8 @@ impl Control {
                 .flatten()
                 .flat_map(|(_, replicas)| replicas)
             {
+                // Waiting would not bring back blocks that no replica has.
+                replica.is_healthy &= !replica.is_damaged || replica.has_lost_blocks;
                 replica.is_healthy &= commits
                     .get(&replica.group)
                     .is_none_or(|commit| replica.commit >= *commit);

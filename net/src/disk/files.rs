@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ringwood_core::id::{GroupId, Nanos};
+use ringwood_core::id::{GroupId, Nanos, ShardId};
 use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SECTOR_SIZE, SEGMENT_OPEN_MAX};
 use ringwood_core::log::recovery::DiskFault;
-use ringwood_core::shard::{SegmentWriteId, Shortage, Source};
+use ringwood_core::shard::{FileCheck, FileReport, SegmentWriteId, Shortage, Source};
 use ringwood_core::shared::{self, SharedFiles, TABLE_COUNT};
 use ringwood_core::topology::Topology;
 
@@ -44,6 +44,7 @@ pub(crate) struct Files {
     pub(crate) linker: Linker,
     pub(crate) shared: SharedWorkers,
     sweeper: Sweeper,
+    pub(crate) checker: Worker<(FileCheck, ShardId), Option<FileReport>>,
     pub(crate) packer: PackQueue,
     rebuilder: Worker<RebuildRequest, RebuildDone>,
     remover: Worker<Removal, Removed>,
@@ -62,7 +63,7 @@ pub(crate) struct Files {
     segments: BTreeMap<(GroupId, u32), Segment>,
     /// Segments being created.
     creating: BTreeSet<(GroupId, u32)>,
-    /// Limit on cached open segments.
+    /// Limit on cached open segments. Recovery keeps none, so that packs, maps and other shards find descriptors.
     open_max: usize,
     use_count: u64,
     mode: WriteMode,
@@ -163,10 +164,12 @@ impl Files {
     ) -> Result<Self, OpenError> {
         let pins = directory.open_pins()?;
         let persist = directory.open_persist()?;
+        let shared = Arc::new(SharedFiles::open(&directory.shared(), TABLE_COUNT)?);
+        directory.finish_replacements(&shared)?;
         directory.discard_unfinished()?;
         let packs = Arc::new(Packs::open(&directory)?);
         let writer = start_writer(Arc::clone(&directory), waker.clone());
-        let shared = Arc::new(SharedFiles::open(&directory.shared(), TABLE_COUNT)?);
+        let checker = disk::check::start(&directory, &packs, &shared, waker.clone());
         let rebuilder = start_rebuilder(
             Arc::clone(&directory),
             Arc::clone(&packs),
@@ -186,6 +189,7 @@ impl Files {
             linker: linker.map_err(OpenError::Thread)?,
             shared: workers.map_err(OpenError::Thread)?,
             sweeper: sweeper.map_err(OpenError::Thread)?,
+            checker: checker.map_err(OpenError::Thread)?,
             packer: packer.map_err(OpenError::Thread)?,
             rebuilder: rebuilder.map_err(OpenError::Thread)?,
             remover: remover.map_err(OpenError::Thread)?,
@@ -199,7 +203,7 @@ impl Files {
             persist,
             segments: BTreeMap::new(),
             creating: BTreeSet::new(),
-            open_max: SEGMENT_OPEN_MAX,
+            open_max: 1,
             use_count: 0,
             mode,
             open_error: None,
@@ -547,8 +551,9 @@ impl Files {
         }
     }
 
-    /// An error opening a file that may be intact. If there is one, discard the recovered state.
+    /// Ends recovery. Returns an error opening a file that may be intact. If there is one, discard the recovered state.
     pub(crate) fn take_open_error(&mut self) -> Option<DiskError> {
+        self.open_max = SEGMENT_OPEN_MAX;
         self.open_error.take()
     }
 
@@ -601,9 +606,8 @@ fn start_rebuilder(
                 result: directory.mend_segment(group, number, position, &buffer),
             },
             RebuildStep::Replace { write, keeps_old } => {
-                let result = (packs.unpack(&directory, (group, number)))
-                    .and_then(|()| shared.detach(&mut directory.shared(), (group, number)))
-                    .and_then(|()| directory.replace_segment(group, number, keeps_old));
+                let result =
+                    directory.install_replacement((&packs, &shared), (group, number), keeps_old);
                 RebuildDone {
                     write: Some(write),
                     replaced: result.is_ok().then_some((group, number)),

@@ -21,6 +21,7 @@
 
 mod batch;
 mod calibration;
+mod check;
 mod error;
 pub(super) mod file_read;
 mod file_system;
@@ -30,6 +31,7 @@ mod lock;
 pub(super) mod overlay;
 pub(crate) mod owner;
 pub(super) mod read_retry;
+mod replace;
 mod segments;
 mod split_read;
 mod sweep;

@@ -14,7 +14,7 @@ use super::{Directory, DiskError, PRIVATE, open_directory, sync_directory, write
 use crate::ring::{File, IoError};
 
 /// Suffix of a segment being rebuilt.
-const REPLACEMENT: &str = ".new";
+pub(super) const REPLACEMENT: &str = ".new";
 
 /// Suffix of the list of a segment's spans in shared files.
 pub(super) const MAP_SUFFIX: &str = ".map";

@@ -267,7 +267,7 @@ impl EventLoop {
         self.peers.set_gossiped(&self.board.moved());
     }
 
-    pub(super) fn tell(&mut self, now: Nanos, event: Event<'_>) {
+    pub(crate) fn tell(&mut self, now: Nanos, event: Event<'_>) {
         self.shard.step_event(now, event, &mut self.effects);
     }
 
@@ -290,6 +290,7 @@ impl EventLoop {
             Request::Imported(result) => _ = link.imports.pop_front().map(|it| it.send(result)),
             Request::AllocateSlab(size) => self.buffers.tasks.push_back(Task::Allocate(size)),
             Request::FreeSlab(slab) => self.buffers.tasks.push_back(Task::Free(slab)),
+            Request::CheckFiles(check) => self.files.checker.submit((*check, link.shard)),
             Request::Share(share) => self.share(now, share),
             Request::Report(report) => link.send(ShardEvent::Report(link.shard, report)),
             Request::Redial(peer, lane) => _ = self.peers.find(peer, lane).map(|it| it.downgrade()),

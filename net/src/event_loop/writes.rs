@@ -171,12 +171,15 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Advances the background work on shared files.
+    /// Advances the background work on shared files, and reports a finished check.
     pub(super) fn maintain_shared_files(&mut self, now: Nanos) {
-        let pace = || self.shard.pace_write(u64::MAX, false);
+        let pace = |is_behind| self.shard.pace_write(u64::MAX, is_behind);
         if let Some((warning, usage)) = self.files.shared.advance(now, pace) {
             self.tell(now, Event::SharedUsage(usage));
             warning.into_iter().for_each(|it| self.notices.report(it));
+        }
+        if let Some(report) = self.files.checker.take() {
+            self.tell(now, Event::FilesChecked(report));
         }
     }
 

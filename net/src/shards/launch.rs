@@ -7,7 +7,7 @@ use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::id::{NodeId, ShardId};
 use ringwood_core::placement::Placement;
 use ringwood_core::router::Router;
-use ringwood_core::shard::{Config, Setup, Shape, Shard};
+use ringwood_core::shard::{Config, Event, Setup, Shape, Shard};
 use ringwood_core::topology::Topology;
 
 use super::cores::{self, core_count};
@@ -204,6 +204,7 @@ impl Plan {
         };
         let mut event_loop = EventLoop::new(ring, shard, network, files, buffers, notices);
         event_loop.follow_topology(now, &topology);
+        event_loop.tell(now, Event::OffersFileChecks);
         Ok(event_loop)
     }
 }

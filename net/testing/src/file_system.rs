@@ -47,7 +47,7 @@ pub fn unmount(at: &Path) -> bool {
 
 impl FileSystem {
     /// Creates and mounts a file system, and makes `dir/node-NUMBER` a link to a directory on it.
-    fn make(dir: &Path, number: usize, size: u64) -> Result<Self, String> {
+    fn make(dir: &Path, number: usize, size: u64, mkfs: &[&str]) -> Result<Self, String> {
         let image = dir.join(format!("image-{number}"));
         let mount = dir.join(format!("mount-{number}"));
         let io = |error: std::io::Error| error.to_string();
@@ -55,7 +55,7 @@ impl FileSystem {
         file.set_len(size).map_err(io)?;
         std::fs::create_dir(&mount).map_err(io)?;
         let path = image.display().to_string();
-        run("mkfs.ext4", &["-q", "-F", "-m", "0", &path])?;
+        run(mkfs[0], &[&mkfs[1..], &["-q", &path]].concat())?;
         let file_system = Self { image, mount };
         file_system.mount()?;
         let home = file_system.mount.join("home");
@@ -149,7 +149,16 @@ pub fn file_systems(dir: &Path, count: usize) -> Option<Vec<FileSystem>> {
 }
 
 pub fn file_systems_of_size(dir: &Path, count: usize, size: u64) -> Option<Vec<FileSystem>> {
-    let made = (1..=count).map(|number| FileSystem::make(dir, number, size));
+    make_all(dir, count, size, &["mkfs.ext4", "-F", "-m", "0"])
+}
+
+/// The same for one xfs, which can clone files.
+pub fn xfs_of_size(dir: &Path, size: u64) -> Option<FileSystem> {
+    make_all(dir, 1, size, &["mkfs.xfs"])?.pop()
+}
+
+fn make_all(dir: &Path, count: usize, size: u64, mkfs: &[&str]) -> Option<Vec<FileSystem>> {
+    let made = (1..=count).map(|number| FileSystem::make(dir, number, size, mkfs));
     match made.collect() {
         Ok(file_systems) => Some(file_systems),
         Err(cause) => {

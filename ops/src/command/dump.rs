@@ -25,7 +25,7 @@ Examples:
   ringwood dump d1/log-1/segment-00000000 --records -o json | jq -r 'select(.kind == \"record\") | .offset'"
 )]
 pub(crate) struct Args {
-    /// File to print: journal-N, segment-NNNNNNNN, its .map, or a file in shared/
+    /// File to print: journal-N, segment-NNNNNNNN, its .map, or a file in shared/ or packs/
     file: PathBuf,
 
     /// Also print each record's offset and bytes, escaping unprintable ones

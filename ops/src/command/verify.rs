@@ -14,14 +14,15 @@ use ringwood_ops::offline::Directory;
 use ringwood_ops::offline::damage::Damage;
 use ringwood_ops::offline::donor::Donors;
 use ringwood_ops::offline::journal::Journal;
+use ringwood_ops::offline::lists;
 use ringwood_ops::offline::log::Log;
 use ringwood_ops::offline::repair::{NotRepaired, Repaired, Repairer};
 use serde::Serialize;
 
 /// Verify all checksums in a stopped node's data directory
 ///
-/// Checks the journal and the synced part of every segment, and that no log has gaps. Locks the
-/// directory meanwhile. An unacknowledged write torn by a crash does not count as damage.
+/// Checks the journal, the synced part of every segment, the tables and maps, and that no log has gaps.
+/// Locks the directory meanwhile. An unacknowledged write torn by a crash does not count as damage.
 ///
 /// Read-only unless --repair-from is given, which rebuilds damaged or missing segments with
 /// verified blocks from running nodes. Each file is replaced atomically, and everything is then
@@ -158,7 +159,11 @@ async fn repair_shard(
     args: &Args,
     global: &Global,
 ) -> Result<(Vec<Repaired>, Vec<NotRepaired>), Failure> {
-    let mut repaired = Vec::new();
+    let (mut repaired, failed) = (Vec::new(), |error| refusal::of_disk(&error));
+    if !args.flags.dry_run {
+        let shared = disk::SharedReader(directory.path.clone()).open();
+        (shared.and_then(|it| writer.finish_replacements(&it))).map_err(failed)?;
+    }
     // Repeat, because a rebuilt segment can supply its neighbour's start or end.
     loop {
         let repairer = Repairer {
@@ -169,8 +174,9 @@ async fn repair_shard(
         };
         let journal = Journal::read(directory, repairer.tag);
         let (count, mut not_repaired) = (repaired.len(), Vec::new());
-        for log in Log::all(directory, journal.recovered.as_ref())? {
-            for damaged in repairer.damaged_segments(&log) {
+        let logs = Log::all(directory, journal.recovered.as_ref())?;
+        for log in &logs {
+            for damaged in repairer.damaged_segments(log) {
                 let donors = match &mut *donors {
                     Some(donors) => donors,
                     // If no node is reachable, this fails before any file has changed.
@@ -187,7 +193,7 @@ async fn repair_shard(
                 if args.flags.dry_run {
                     break;
                 }
-                match repairer.repair(&log, damaged, donors).await {
+                match repairer.repair(log, damaged, donors).await {
                     Ok(mut done) => {
                         done.file = directory.in_node(&done.file);
                         repaired.push(done);
@@ -200,6 +206,11 @@ async fn repair_shard(
             }
         }
         if repaired.len() == count || not_repaired.is_empty() {
+            if !args.flags.dry_run {
+                // Without the journal, nothing says where the segments end.
+                let is_verified = not_repaired.is_empty() && journal.bad.is_empty();
+                lists::repair(writer, &logs, is_verified).map_err(failed)?;
+            }
             return Ok((repaired, not_repaired));
         }
     }
@@ -242,7 +253,11 @@ fn examine_shard(
     let (bad_pairs, pair_notes) = directory.check_pairs(tag, journal.has_run(directory)?);
     bad.extend(bad_pairs);
     notes.extend(pair_notes);
-    for log in Log::all(directory, journal.recovered.as_ref())? {
+    let all = Log::all(directory, journal.recovered.as_ref())?;
+    let (bad_lists, list_notes) =
+        lists::check(directory, &all).map_err(|it| refusal::of_disk(&it))?;
+    notes.extend(list_notes);
+    for log in all {
         let audited = log.audit(directory, tag);
         if log.group != CATALOG && (!log.segments.is_empty() || log.known.is_some()) {
             logs.push(LogReport {
@@ -256,6 +271,7 @@ fn examine_shard(
         bad.extend(audited.bad);
         notes.extend(audited.notes);
     }
+    bad.extend(bad_lists);
     directory.label(&mut bad, &mut notes);
     Ok((bad, notes))
 }

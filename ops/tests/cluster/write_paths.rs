@@ -1,5 +1,7 @@
 //! Shared files and packs keep every acknowledged record through kills, power cuts and corruption.
 
+mod limits;
+
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
@@ -80,28 +82,36 @@ struct Campaign {
 }
 
 impl Campaign {
-    /// Without root, nodes are killed instead of losing power.
-    fn run(workload: Workload) -> Self {
-        let home = tempdir();
-        let disks = file_systems_of_size(home.path(), 3, 2 << 30);
-        for number in (1..=3).filter(|_| disks.is_some()) {
+    /// The first nodes are on `disks`.
+    fn new(
+        home: TempDir,
+        disks: Option<Vec<FileSystem>>,
+        count: usize,
+        workload: Workload,
+    ) -> Self {
+        for number in 1..=disks.as_ref().map_or(0, Vec::len) {
             let link = home.path().join(format!("n{number}"));
             std::os::unix::fs::symlink(format!("node-{number}"), link).unwrap();
         }
-        let logs: Vec<_> = (0..workload.log_count)
-            .map(|log| format!("log-{log}"))
-            .collect();
+        let logs = Vec::from_iter((0..workload.log_count).map(|log| format!("log-{log}")));
         let args = format!("--shards 1 --logs {}", logs.join(","));
-        let nodes = Nodes::init(current(), home.path(), 3, &args);
+        let nodes = Nodes::init(current(), home.path(), count, &args);
         let served = nodes.serve_all(current(), "--spin never");
-        let mut campaign = Self {
+        Self {
             served: served.into_iter().map(Some).collect(),
             disks,
             nodes,
             workload,
             offsets: 0..0,
             home,
-        };
+        }
+    }
+
+    /// Without root, nodes are killed instead of losing power.
+    fn run(workload: Workload) -> Self {
+        let home = tempdir();
+        let disks = file_systems_of_size(home.path(), 3, 2 << 30);
+        let mut campaign = Self::new(home, disks, 3, workload);
         // Three cycles stop one, three and two nodes.
         for cycle in 0..setting("POWER_CYCLES", 3) {
             if cycle > 0 && cycle % ROUND_LENGTH == 0 {
@@ -364,25 +374,13 @@ fn a_hundred_logs_are_written_once_and_a_trim_frees_their_full_disk() {
     let Some(disks) = file_systems_of_size(home.path(), 1, 1 << 30) else {
         return;
     };
-    std::os::unix::fs::symlink("node-1", home.path().join("n1")).unwrap();
     let workload = Workload {
         log_count: 100,
         record_size: 32 << 10,
         record_count: 106,
         watched: "shared",
     };
-    let logs = Vec::from_iter((0..workload.log_count).map(|log| format!("log-{log}")));
-    let args = format!("--shards 1 --logs {}", logs.join(","));
-    let nodes = Nodes::init(current(), home.path(), 1, &args);
-    let served = nodes.serve_all(current(), "--spin never");
-    let mut campaign = Campaign {
-        served: served.into_iter().map(Some).collect(),
-        disks: Some(disks),
-        nodes,
-        workload,
-        offsets: 0..0,
-        home,
-    };
+    let mut campaign = Campaign::new(home, Some(disks), 1, workload);
     // An idle journal is copied, and a busy machine may pause the load for that long.
     let is_shared = (0..DAMAGE_ATTEMPTS).any(|_| {
         campaign.trim();

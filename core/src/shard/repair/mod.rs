@@ -4,6 +4,7 @@
 //! Replacement blocks are identified by checksum, and count only once they are durable here.
 
 mod divergence;
+mod files;
 mod gaps;
 mod journal;
 mod rebuild;
@@ -22,6 +23,8 @@ use crate::id::Nanos;
 use crate::log::recovery::Finding;
 use crate::log::ring::Ring;
 use divergence::{Agreement, Rounds};
+use files::Files;
+pub use files::{FileCheck, FileReport, Occasion};
 use journal::{Repairs, describe_finding};
 use rebuild::Rebuilds;
 use scrub::Scrub;
@@ -32,12 +35,13 @@ pub(super) struct RepairState {
     repairs: Repairs,
     rebuilds: Rebuilds,
     scrub: Scrub,
+    files: Files,
     rounds: Rounds,
     agreements: SlotMap<Agreement>,
     unread: Unread,
     /// Findings from startup, logged in the first turn.
     notices: Vec<String>,
-    /// Corrupt journal ranges and segments found since the start.
+    /// Corrupt journal ranges, segments and other files found since the start.
     found_count: u64,
     /// Those that are repaired or no longer needed.
     repaired_count: u64,
@@ -50,6 +54,7 @@ impl RepairState {
             repairs: Repairs::default(),
             rebuilds: Rebuilds::default(),
             scrub: Scrub::new(now),
+            files: Files::default(),
             rounds: Rounds::new(now),
             agreements: SlotMap::default(),
             unread: Unread::default(),
@@ -103,7 +108,8 @@ impl RepairState {
             self.unread.deadline(),
             self.repairs.deadline(),
             self.rebuilds.deadline(),
-            self.scrub.deadline(),
+            self.scrub.deadline().filter(|_| !self.files.is_checking()),
+            self.files.deadline(),
         ])
     }
 
@@ -116,6 +122,13 @@ impl RepairState {
 
     pub(super) fn corrupt_segments(&self) -> impl Iterator<Item = (Slot, u32)> {
         self.rebuilds.tasks().map(|task| (task.slot, task.number))
+    }
+
+    /// Whether a replica lacks blocks until they are repaired, or may do so.
+    pub(super) fn is_damaged(&self, slot: Slot) -> bool {
+        self.files.is_unverified
+            || self.repairs.has_any(slot)
+            || self.rebuilds.tasks().any(|it| it.slot == slot)
     }
 
     pub(super) fn with_lost_blocks(&self) -> impl Iterator<Item = Slot> {
@@ -138,7 +151,8 @@ impl RepairState {
 
     #[cfg(feature = "sim")]
     pub(super) fn assert_invariants(&self) {
-        let open = self.repairs.list.len() + self.rebuilds.tasks().count();
+        let open =
+            self.repairs.list.len() + self.rebuilds.tasks().count() + self.files.damaged.len();
         assert_eq!(
             self.found_count,
             self.repaired_count + open as u64,
@@ -189,6 +203,7 @@ impl Repair<'_> {
         alarms.extend(self.repair_alarms());
         alarms.extend(self.rebuild_alarms());
         alarms.extend(self.head_alarms());
+        alarms.extend(self.repair.files.alarms());
         alarms.extend(self.unsure_alarms());
     }
 }

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::Repair;
+use super::files::Occasion;
 use super::scan::{Scanned, Scanner};
 use crate::id::{Index, Nanos};
 use crate::limits::{SCRUB_DELAY, SCRUB_PERIOD, SCRUB_RATE_MAX, SECTOR_SIZE};
@@ -41,6 +42,8 @@ enum Target {
         slot: Slot,
         next: Index,
     },
+    /// All blocks are read.
+    Files,
     /// The pass is complete.
     End,
 }
@@ -52,12 +55,12 @@ impl Target {
             Self::Blocks { slot, extent, .. } | Self::Footer { slot, extent } => {
                 Some((*slot, extent.file.header.segment))
             }
-            Self::Journal { .. } | Self::End => None,
+            Self::Journal { .. } | Self::Files | Self::End => None,
         }
     }
 
     fn start_of(slot: Option<Slot>) -> Self {
-        slot.map_or(Self::End, |slot| Self::Head { slot, number: 0 })
+        slot.map_or(Self::Files, |slot| Self::Head { slot, number: 0 })
     }
 }
 
@@ -159,6 +162,7 @@ impl Repair<'_> {
             begun_at: self.cx.now,
             rate,
         });
+        self.check_files(Occasion::BeforeScrub);
     }
 
     fn scrubbed_size(&self) -> u64 {
@@ -172,6 +176,7 @@ impl Repair<'_> {
 
     pub(crate) fn advance_scrub(&mut self) {
         let now = self.cx.now;
+        self.advance_file_check();
         if self.repair.scrub.is_reading || now < self.repair.scrub.next_at {
             return;
         }
@@ -197,9 +202,13 @@ impl Repair<'_> {
 
     /// Issues the next read.
     fn scrub_on(&mut self) {
-        loop {
+        while !self.repair.files.is_checking() {
             let pass = self.repair.scrub.pass();
             match &mut pass.place {
+                Target::Files => {
+                    pass.place = Target::End;
+                    self.on_blocks_scrubbed();
+                }
                 Target::End => {
                     let begun_at = pass.begun_at;
                     if std::mem::take(&mut self.repair.scrub.is_requested) {
@@ -337,7 +346,9 @@ impl Repair<'_> {
                 let at = bad.then_some(extent.file.size);
                 self.leave_segment(slot, &extent, at);
             }
-            Target::Journal { .. } | Target::End => unreachable!("jobs read the journal"),
+            Target::Journal { .. } | Target::Files | Target::End => {
+                unreachable!("jobs read the journal")
+            }
         }
     }
 

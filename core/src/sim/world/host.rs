@@ -30,6 +30,9 @@ impl World<'_> {
             Event::CertificateExpired | Event::Rebalance => Some("it only hands leadership over"),
             Event::CannotLink => Some("it only selects copying, which a quarter of the seeds use"),
             Event::Expanded(..) => Some("no client stores Kafka batches"),
+            Event::OffersFileChecks | Event::FilesChecked(_) => {
+                Some("the tests of the disk's shared files run the check")
+            }
             Event::SharedUsage(_) => Some("it only changes metrics"),
             Event::ArchiveAlarms(_) => Some("it only changes the text of a status"),
         };
@@ -57,6 +60,7 @@ impl World<'_> {
                 Request::Share(share) => self.begin_shared_task(node, SharedTask::Share(share)),
                 Request::AllocateSlab(size) => self.process(node).ordered_slabs.push(size),
                 Request::FreeSlab(_) => {}
+                Request::CheckFiles(_) => unreachable!("the host does not offer that"),
                 Request::Report(report) => self.process(node).reports.unsent.push(report),
                 Request::ColdRead(read) => self.read_archive(node, read),
                 Request::Imported(result) => self.on_imported(node, result),

@@ -11,6 +11,7 @@ use ringwood_core::shared::{Name, ReadDisk};
 use rustix::fs::{AtFlags, FallocateFlags, OFlags};
 use rustix::io::Errno;
 
+use crate::disk::file_system::reserve;
 use crate::disk::segments::relative_path;
 use crate::disk::split_read::read_around_errors;
 use crate::disk::{
@@ -96,7 +97,8 @@ impl Directory {
         // A copy of the directory may have made it sparse.
         let sizes = stat.map(|stat| (stat.st_size as u64, 512 * stat.st_blocks as u64));
         if sizes.is_ok_and(|(size, allocated)| size == JOURNAL_FILE_SIZE && allocated >= size) {
-            return Ok(());
+            // The copy may also share its blocks.
+            return self.open_file(&name, OFlags::RDWR).map(|it| reserve(&it));
         }
         let file = self.open_file(&name, OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC)?;
         rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, JOURNAL_FILE_SIZE)

@@ -1,17 +1,20 @@
-//! Prints every structure of a journal file, a segment, a table or a map.
+//! Prints every structure of a journal file, a shared file, a segment, a table, a map or a pack.
 
 use std::fmt::{Display, Write as _};
+use std::ops::Range;
 use std::path::Path;
 
 use ringwood_core::log::block::{Block, BlockHeader, BlockKind};
 use ringwood_core::log::offline::{FlushPiece, ItemPiece, ItemSeen, Piece, What};
 use ringwood_core::log::segment::span::{LIST_SIZE_MAX, Span, SpanList};
+use ringwood_core::pack;
 use ringwood_core::shard::LogName;
 use serde_json::{Map, Value, json};
 
 use crate::cli::exit::Failure;
 use crate::cli::output::{Output, Reader, RecordWriter};
 use crate::offline::damage::describe_fault;
+use crate::offline::file::live_extents;
 use crate::offline::{FileKind, OpenFile, identity_near};
 
 /// One line of output, before formatting.
@@ -35,10 +38,21 @@ pub fn print(
         Some(suffix) if suffix == "table" || suffix == "map" => {
             Box::new(span_lines(&file).into_iter())
         }
-        _ => {
-            let pieces = FileKind::of(path, &file)?.pieces(file);
-            Box::new(pieces.flat_map(move |piece| lines(&piece, with_records)))
+        _ if path
+            .file_name()
+            .is_some_and(|it| it.as_encoded_bytes().starts_with(b"pack-")) =>
+        {
+            Box::new(pack_lines(&file).into_iter())
         }
+        _ => match live_extents(path).filter(|_| file.has_holes()) {
+            Some(extents) => Box::new(
+                (extents.into_iter()).flat_map(move |it| extent_lines(&file, it, with_records)),
+            ),
+            None => {
+                let pieces = FileKind::of(path, &file)?.pieces(file);
+                Box::new(pieces.flat_map(move |piece| lines(&piece, with_records)))
+            }
+        },
     };
     let logs = identity_near(path).map_or(Vec::new(), |identity| identity.logs);
     let mut out = RecordWriter::new(false);
@@ -214,6 +228,53 @@ fn span_lines(file: &OpenFile) -> Vec<Line> {
             .with("extents", span.map.sources().len())
     };
     list.spans.iter().map(line).collect()
+}
+
+/// A write's position is that in its segment.
+fn pack_lines(file: &OpenFile) -> Vec<Line> {
+    let Some(entries) = pack::format::decode(&file.read_sectors(0, pack::format::DATA_AT)) else {
+        let line = Line::new(0, "unknown").wide("size", file.size);
+        return vec![line.failed("both copies of the pack's header")];
+    };
+    let line = |it: pack::format::Entry| {
+        Line::new(it.position, "write")
+            .with("group", it.segment.0.0)
+            .with("segment", it.segment.1)
+            .wide("size", it.size.into())
+    };
+    entries.into_iter().map(line).collect()
+}
+
+/// The blocks in a part of a shared file, up to the first that is damaged.
+fn extent_lines(file: &OpenFile, extent: Range<u64>, records: bool) -> Vec<Line> {
+    let size = (extent.end - extent.start) as usize;
+    let bytes = file.read_sectors(extent.start, size);
+    let (mut lines, mut done) = (Vec::new(), 0);
+    while done < size {
+        let (at, rest) = (
+            extent.start + done as u64,
+            bytes.get(done..).unwrap_or_default(),
+        );
+        let block = match Block::check(rest) {
+            Ok(block) => block,
+            Err(error) => {
+                lines.push(
+                    Line::new(at, "unknown")
+                        .wide("size", extent.end - at)
+                        .failed(error),
+                );
+                break;
+            }
+        };
+        lines.push(block_line(at, block.header()));
+        lines.extend(
+            records
+                .then(|| record_lines(at, 1, rest))
+                .unwrap_or_default(),
+        );
+        done += block.bytes().len();
+    }
+    lines
 }
 
 fn flush_lines(at: u64, flush: &FlushPiece, records: bool) -> Vec<Line> {

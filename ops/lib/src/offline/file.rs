@@ -3,7 +3,8 @@
 use std::fmt::Display;
 use std::fs::File;
 use std::io::ErrorKind;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use ringwood_core::id::GroupId;
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::recovery::DiskFault;
 use ringwood_core::log::segment::link::LinkMap;
+use ringwood_core::log::segment::span::SpanList;
 use ringwood_core::pack::Segment;
 use ringwood_core::shared::{self, Name, ReadDisk, SharedFiles, Span, Spans};
 use ringwood_net::disk::{LINK_SUFFIX, PackIndex, Packed, SharedReader, shared_path};
@@ -113,6 +115,11 @@ impl OpenFile {
         LinkMap::find(|position, size| self.read_sectors(position, size))
     }
 
+    /// Whether parts of it were freed.
+    pub(super) fn has_holes(&self) -> bool {
+        (self.file.metadata()).is_ok_and(|it| 512 * it.blocks() < it.len())
+    }
+
     /// Names a missing file that holds blocks of this segment, whose name is given.
     pub(super) fn describe_lost_file(&self, name: impl Display) -> Option<String> {
         let is_segment = self.read(0, 4).is_ok_and(|magic| magic == b"RWSG"[..]);
@@ -173,6 +180,23 @@ impl OpenFile {
     pub fn reader(self) -> Box<dyn FnMut(u64, usize) -> Result<Bytes, DiskFault>> {
         Box::new(move |position, size| self.read(position, size))
     }
+}
+
+/// The parts of a shared file that segments need, in order; `None` for any other file, or without its table.
+pub(super) fn live_extents(path: &Path) -> Option<Vec<Range<u64>>> {
+    let path = path.canonicalize().ok()?;
+    let file = path.file_stem()?.to_str()?.parse().ok()?;
+    let reader = SharedReader(path.parent()?.parent()?.to_owned());
+    (reader.0.join(shared_path(Name::Shared(file))) == path).then_some(())?;
+    let table = std::fs::read(reader.0.join(shared_path(Name::Table(file)))).ok()?;
+    let (shared, mut spans) = (reader.open().ok()?, SpanList::decode(&table)?.spans);
+    spans.retain(|span| {
+        matches!(reader.size(Name::Segment(span.segment)), Ok(Some(_)))
+            && (shared.load(&reader, span.segment)).is_ok_and(|it| it.contains(span))
+    });
+    let mut extents = Vec::from_iter(spans.iter().flat_map(|it| it.map.sources()));
+    extents.sort_unstable_by_key(|it| it.start);
+    Some(extents)
 }
 
 /// The shard's directory and the segment of `SHARD/log-G/segment-N`; `None` for any other path.

@@ -7,6 +7,7 @@ pub mod dump;
 mod file;
 pub mod holder;
 pub mod journal;
+pub mod lists;
 pub mod log;
 pub mod repair;
 
@@ -29,8 +30,8 @@ use ringwood_net::config::{CATALOG_FILES, EXCLUDED_FILE, damaged_catalog_files, 
 use ringwood_net::config::{
     ConfigError, IDENTITY_COPY_FILE, IDENTITY_FILE, Identity, shard_directory,
 };
+use ringwood_net::disk::{LINK_SUFFIX, journal_name, log_name, segment_name, spare_name};
 use ringwood_net::disk::{PACKS_DIRECTORY, PERSIST_FILE, PINS_FILE, SHARED_DIRECTORY};
-use ringwood_net::disk::{journal_name, log_name, segment_name, spare_name};
 
 use crate::cli::exit::{Exit, Failure};
 use damage::Damage;
@@ -480,7 +481,8 @@ impl FileKind {
     pub fn of(path: &Path, file: &OpenFile) -> Result<Self, Failure> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let first = file.read(0, 4).unwrap_or_default();
-        if number(&name, "journal-").is_some() || first.starts_with(b"RWFL") {
+        let is_shared = name.ends_with(LINK_SUFFIX);
+        if name.starts_with("journal-") || is_shared || first.starts_with(b"RWFL") {
             Ok(Self::Journal)
         } else if number(&name, "segment-").is_some() || first.starts_with(b"RWSG") {
             Ok(Self::Segment)

@@ -131,14 +131,13 @@ impl Repairer<'_> {
         };
         let count = rebuild.given_count();
         let bytes = rebuild.finish(&state).map_err(|error| error.to_string())?;
-        let written = self.writer.mend_segment(log.group, number, 0, &bytes);
-        written
-            .and_then(|()| disk::Packs::open(self.writer))
-            .and_then(|packs| packs.unpack(self.writer, (log.group, number)))
-            .and_then(|()| disk::SharedReader(self.writer.path().into()).open())
-            .and_then(|shared| shared.detach(&mut self.writer.shared(), (log.group, number)))
-            .and_then(|()| self.writer.replace_segment(log.group, number, false))
-            .map_err(|error| error.to_string())?;
+        let install = || {
+            let shared = disk::SharedReader(self.writer.path().into()).open()?;
+            self.writer.mend_segment(log.group, number, 0, &bytes)?;
+            let packs = disk::Packs::open(self.writer)?;
+            (self.writer).install_replacement((&packs, &shared), (log.group, number), false)
+        };
+        install().map_err(|error| error.to_string())?;
         self.directory.forget_parts();
         Ok(count)
     }

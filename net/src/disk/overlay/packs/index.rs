@@ -7,11 +7,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use ringwood_core::limits::SECTOR_SIZE;
-use ringwood_core::pack::format::DATA_AT;
+use ringwood_core::pack::format::{DATA_AT, is_whole};
 use ringwood_core::pack::{self, Segment};
 use rustix::fs::{FlockOperation, Mode, OFlags};
 
-use super::{PACKS_DIRECTORY, pack_name};
+use super::{PACKS_DIRECTORY, pack_name, pack_path};
+use crate::disk::check::open_uncached;
 use crate::disk::make_blocking;
 use crate::ring::{Family, IoError};
 
@@ -51,6 +52,13 @@ impl PackIndex {
             index.pieces.add_found(number, size, &headers);
         }
         Ok(index)
+    }
+
+    /// The packs with a damaged header, relative to their shard's directory.
+    #[doc(hidden)]
+    pub fn damaged(&self) -> impl Iterator<Item = String> {
+        let is_damaged = |number: &u64| !is_pack_whole(&self.path, *number).unwrap_or(false);
+        self.pieces.numbers().filter(is_damaged).map(pack_path)
     }
 
     /// The part of a segment that is in packs, if any.
@@ -99,6 +107,13 @@ pub(super) fn open_pack(directory: &Path, number: u64) -> io::Result<Option<File
         }
         Err(errno) => ignore_loss(errno.into()).map(|()| None),
     }
+}
+
+/// Whether the disk has both copies of a pack's header.
+pub(super) fn is_pack_whole(directory: &Path, number: u64) -> io::Result<bool> {
+    let mut start = vec![0; DATA_AT];
+    let _ = open_uncached(&directory.join(pack_name(number)));
+    read_pack(directory, number, 0, &mut start).map(|()| is_whole(&start))
 }
 
 /// Passes on only the errors after which the data may be intact.

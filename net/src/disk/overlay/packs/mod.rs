@@ -25,8 +25,8 @@ use crate::disk::{
 };
 use crate::ring::{AlignedBuffer, File, IoError};
 pub use index::{PackIndex, Packed};
-pub(super) use index::{ignore_loss, io_error};
-use index::{open_pack, read_pack};
+pub(in crate::disk) use index::{ignore_loss, io_error};
+use index::{is_pack_whole, open_pack, read_pack};
 use spares::Spares;
 
 /// The directory of a shard's packs.
@@ -38,6 +38,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 fn pack_name(number: u64) -> String {
     format!("pack-{number:012}")
+}
+
+fn pack_path(number: u64) -> String {
+    format!("{PACKS_DIRECTORY}/{}", pack_name(number))
 }
 
 /// Whether the bytes at a position of a segment are in a pack.
@@ -154,6 +158,28 @@ impl Packs {
         let memory = &mut lock(&self.writer);
         let batch = Batch::unpack(&lock(&self.index).pieces, segment);
         self.run(directory, memory, batch, DiskError::is_inconclusive)
+    }
+
+    /// Returns the packs with a damaged header, and whether each could be emptied and deleted.
+    pub(in crate::disk) fn check(&self, directory: &Directory) -> io::Result<Vec<(String, bool)>> {
+        let (path, mut damaged) = (directory.path.join(PACKS_DIRECTORY), Vec::new());
+        let exists = |number| lock(&self.index).pieces.numbers().any(|it| it == number);
+        let numbers = Vec::from_iter(lock(&self.index).pieces.numbers());
+        for number in numbers {
+            // The writer's lock keeps the pack from being deleted during the read.
+            let writer = lock(&self.writer);
+            if exists(number) && !is_pack_whole(&path, number)? {
+                drop(writer);
+                let evict = || {
+                    let memory = &mut lock(&self.writer);
+                    let batch = Batch::evict(&lock(&self.index).pieces);
+                    self.run(directory, memory, batch, |_| true).is_ok()
+                };
+                while exists(number) && evict() {}
+                damaged.push((pack_path(number), !exists(number)));
+            }
+        }
+        Ok(damaged)
     }
 
     /// `is_fatal` tells whether an error of the merge ends the batch.

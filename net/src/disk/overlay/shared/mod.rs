@@ -14,6 +14,7 @@ use ringwood_core::shared::{Found, Name, ReadDisk, SharedFiles, TABLE_COUNT, Wri
 use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags};
 
 use super::packs::{ignore_loss, io_error};
+use crate::disk::check::open_uncached;
 use crate::disk::segments::{LOST, MAP_SUFFIX, numbers, relative_path};
 use crate::disk::{
     Directory, DiskError, journal_name, log_name, make_blocking, open_directory, spare_name,
@@ -125,6 +126,10 @@ impl ReadDisk for SharedReader {
         }
         Ok(found)
     }
+
+    fn uncache(&self, name: Name) {
+        let _ = open_uncached(&self.0.join(shared_path(name)));
+    }
 }
 
 /// Changes the files of a locked directory.
@@ -188,6 +193,10 @@ impl ReadDisk for SharedWriter<'_> {
     fn read(&self, name: Name, position: u64, target: &mut [u8]) -> Result<Found, DiskError> {
         self.reader.read(name, position, target)
     }
+
+    fn uncache(&self, name: Name) {
+        self.reader.uncache(name);
+    }
 }
 
 impl WriteDisk for SharedWriter<'_> {
@@ -217,7 +226,7 @@ impl WriteDisk for SharedWriter<'_> {
         let path = shared_path(name);
         let (directory, file_name) = path.split_once('/').expect("it is in a subdirectory");
         let directory = self.directory.child(directory)?;
-        if let Name::Map(_) = name {
+        if !matches!(name, Name::Table(file) if self.size(Name::Shared(file))?.is_none()) {
             return directory.replace_small(file_name, bytes);
         }
         // A torn table has no shared file yet, and is deleted. Nothing would find a temporary file.

@@ -15,11 +15,10 @@ use crate::threading::Worker;
 
 /// The pause after an error, and while logs may still delete their spans.
 const PAUSE: Nanos = Nanos::from_millis(1_000);
+/// The pause while files have dead bytes. Other shards or programs may fill the disk meanwhile.
+const IDLE_PAUSE: Nanos = Nanos::from_millis(3_000);
 /// The pause while copies yield to the journal.
 const YIELD_PAUSE: Nanos = Nanos::from_millis(4);
-
-const DAMAGE_WARNING: &str = "a shared file is kept, because it is damaged or its table, a map or a segment is lost; \
-    put missing files back, or run 'ringwood scrub'";
 
 type Step = (Result<Next, DiskError>, Usage);
 
@@ -31,6 +30,8 @@ pub(crate) struct SharedWorkers {
     /// Takes the bytes that a step may copy.
     maintainer: Worker<u64, Step>,
     is_due: bool,
+    /// The files take half as much again as their live bytes, so copies must keep up with the journal.
+    is_behind: bool,
     /// The last warning, which is not repeated.
     warning: Option<String>,
     /// When the next step is due otherwise, and whether it copies.
@@ -59,6 +60,7 @@ impl SharedWorkers {
             loading: BTreeSet::new(),
             maintainer: Worker::start("shared", 1, waker.clone(), maintain)?,
             is_due: true,
+            is_behind: false,
             warning: None,
             next: None,
         })
@@ -92,25 +94,28 @@ impl SharedWorkers {
         self.next.map(|(at, _)| at)
     }
 
-    /// Starts the next step if it is due. `pace` returns the bytes that may be copied now. After a step, it
+    /// Starts the next step if it is due. `pace` returns the bytes that may be copied now, given whether copies are behind. After a step, it
     /// returns the totals and any new warning. An error costs only space, so the step is repeated.
     pub(crate) fn advance(
         &mut self,
         now: Nanos,
-        pace: impl FnOnce() -> Option<u64>,
+        pace: impl FnOnce(bool) -> Option<u64>,
     ) -> Option<(Option<String>, Usage)> {
         let step = self.maintainer.take();
-        if let Some((next, _)) = &step {
+        if let Some((next, usage)) = &step {
+            self.is_behind = usage.size > usage.live_size + usage.live_size / 2;
             self.next = match next {
                 Ok(Next::Now) => Some((now, false)),
                 Ok(Next::Copy) => Some((now, true)),
                 Ok(Next::Later) | Err(_) => Some((now.after(PAUSE), false)),
-                Ok(Next::Never) => None,
+                Ok(Next::Never) => {
+                    (usage.size > usage.live_size).then(|| (now.after(IDLE_PAUSE), false))
+                }
             };
         }
         if self.maintainer.pending_count() == 0 {
             let copy_size = match self.next.take_if(|(at, _)| *at <= now) {
-                Some((_, true)) => pace().or_else(|| {
+                Some((_, true)) => pace(self.is_behind).or_else(|| {
                     self.next = Some((now.after(YIELD_PAUSE), true));
                     None
                 }),
@@ -127,7 +132,7 @@ impl SharedWorkers {
             Err(error) => Some(format!(
                 "the space of shared files cannot be freed: {error}"
             )),
-            Ok(_) => (usage.damaged_count > 0).then(|| DAMAGE_WARNING.into()),
+            Ok(_) => None,
         };
         let is_new = warning.is_some() && warning != self.warning;
         self.warning = warning.clone().or(self.warning.take());

@@ -8,7 +8,7 @@ use crate::bugs::{self, Bug};
 use crate::id::Nanos;
 use crate::log::ring::Ring;
 use crate::log::segment::link::LinkMap;
-use crate::shared::{Next, Span};
+use crate::shared::{Covered, Findings, Next, Span};
 use crate::sim::rng::Rng;
 
 const GROUPS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
@@ -155,7 +155,32 @@ impl Model {
         }
     }
 
+    fn covered(&self) -> Covered {
+        (self.segments.iter().map(|it| (*it.0, it.1.len() as u64))).collect()
+    }
+
+    /// The lists that stay damaged.
+    fn repair(&mut self, is_verified: bool) -> Vec<Name> {
+        let (files, covered) = (self.disk.shared_files(), self.covered());
+        let found = files.repair(&mut self.disk, &covered, is_verified).unwrap();
+        Vec::from_iter(found.lists.into_iter().filter(|it| !it.1).map(|it| it.0))
+    }
+
+    fn is_readable(&mut self) -> bool {
+        self.segments
+            .clone()
+            .iter()
+            .all(|(&(group, number), expected)| {
+                let source = Source::Segment { group, number };
+                let found = self.disk.read(source, 0, expected.len(), &mut Rng::new(0));
+                found.is_ok_and(|it| it == expected)
+            })
+    }
+
     fn check(&mut self) {
+        // No crash state looks like damage.
+        let found = self.disk.shared_files().check(&self.disk, &self.covered());
+        assert_eq!(found, Ok(Findings::default()));
         for (&(group, number), expected) in &self.segments {
             let source = Source::Segment { group, number };
             let found = self.disk.read(source, 0, expected.len(), &mut Rng::new(0));
@@ -296,6 +321,64 @@ fn an_overwritten_span_of_a_deleted_file_hides_no_later_span() {
     model.append(segment).unwrap();
     while model.share().is_err() {}
     model.check();
+}
+
+#[test]
+fn after_a_clean_scrub_a_restart_loses_nothing() {
+    let mut clean_count = 0;
+    for seed in 0..120 {
+        let mut model = Model::new(seed);
+        for _ in 0..20 {
+            model.step().unwrap_or_else(|_| model.restart());
+        }
+        // Memory may or may not have the list that is lost.
+        if model.rng.one_in(2) {
+            model.check();
+        }
+        let is_list = |it: &&Name| matches!(it, Name::Table(_) | Name::Map(_));
+        let lists = Vec::from_iter(model.disk.shared.keys().filter(is_list).copied());
+        let Some(name) = (!lists.is_empty()).then(|| model.rng.pick(&lists)) else {
+            continue;
+        };
+        let intact = model.disk.shared.remove(&name).unwrap();
+        if model.rng.one_in(2) {
+            model.disk.put(name, &[0; 2 * SECTOR_SIZE]).unwrap();
+        }
+        if model.rng.one_in(3) {
+            model.restart();
+        }
+        model.repair(false);
+        if model.is_readable() {
+            assert_eq!(model.repair(true), [], "seed {seed}");
+            clean_count += 1;
+        } else {
+            // Nothing that the list names is deleted meanwhile.
+            model.disk.shared.insert(name, intact);
+        }
+        model.restart();
+        model.settle(0);
+        model.check();
+    }
+    assert!(clean_count > 40, "{clean_count}");
+}
+
+#[test]
+fn a_missing_shared_file_is_noticed() {
+    for loses_table in [false, true] {
+        let mut model = filled();
+        model.settle(PLENTY);
+        model.disk.lose_shared(Name::Shared(0));
+        if loses_table {
+            model.disk.lose_shared(Name::Table(0));
+        }
+        model.restart();
+        let found = model
+            .disk
+            .shared_files()
+            .check(&model.disk, &model.covered());
+        let files = Vec::from_iter(found.unwrap().lost_spans.iter().map(|it| it.file));
+        assert_eq!(files, [0; 3]);
+    }
 }
 
 #[test]
