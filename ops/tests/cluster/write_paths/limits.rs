@@ -150,11 +150,14 @@ fn a_node_restarts_with_few_files_and_a_scrub_replaces_a_ruined_pack() {
         watched: "packs",
     };
     let mut campaign = Campaign::new(tempdir(), None, 1, workload);
+    // A file in place of the directory keeps the node from sharing its journal.
+    let obstacle = campaign.nodes.dirs[0].join("shared");
+    fs::write(&obstacle, "").unwrap();
     // The first writes create the segments, and later ones are packed.
     let find = |it: &Campaign| {
         it.files(0, "")
             .into_iter()
-            .rfind(|it| size_of(it) > 1 << 20)
+            .rfind(|it| size_of(it) > 32 << 10)
     };
     let is_packed = (0..DAMAGE_ATTEMPTS).any(|_| {
         campaign.cycle(&[], Duration::ZERO, false);
@@ -162,6 +165,7 @@ fn a_node_restarts_with_few_files_and_a_scrub_replaces_a_ruined_pack() {
     });
     assert!(is_packed);
     let dir = campaign.stop(0);
+    fs::remove_file(obstacle).unwrap();
     let mut limited = command("prlimit", "--nofile=256");
     limited.args([current(), "serve", "--spin", "never"]);
     campaign.served[0] = Some(start(limited.arg(dir)));
