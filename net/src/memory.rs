@@ -106,9 +106,11 @@ fn limits(read: impl Fn(&Path) -> Option<String>) -> Vec<(usize, usize)> {
             let text =
                 |name: &str| read(&Path::new(root).join(cgroup).join(format!("memory.{name}")));
             let number = |name: &str| text(name)?.trim().parse::<usize>().ok();
-            let limit = names.iter().filter_map(|it| number(it)).min();
+            let stat = text("stat").unwrap_or_default();
+            // Version 1 also shows the lowest limit of the ancestors that a container does not see.
+            let outer = field(&stat, "hierarchical_memory_limit");
+            let limit = names.iter().filter_map(|it| number(it)).chain(outer).min();
             if let Some(limit) = limit.filter(|it| machine.is_none_or(|machine| *it < machine.0)) {
-                let stat = text("stat").unwrap_or_default();
                 let cached = ["active_file", "inactive_file"]
                     .map(|it| field(&stat, &format!("{prefix}{it}")));
                 let used = number(usage).unwrap_or(0);
@@ -173,6 +175,18 @@ mod tests {
         assert_eq!(
             memory("5:cpu:/x\n4:memory:/docker/1\n", &version_1),
             (Some(3000), Some(1200))
+        );
+        let outer = [
+            ("memory/memory.limit_in_bytes", "9223372036854771712"),
+            ("memory/memory.usage_in_bytes", "700"),
+            (
+                "memory/memory.stat",
+                "rss 1\nhierarchical_memory_limit 3000",
+            ),
+        ];
+        assert_eq!(
+            memory("4:memory:/pod/1\n", &outer),
+            (Some(3000), Some(2000))
         );
         assert!(limits(|_| None).is_empty());
     }

@@ -133,6 +133,8 @@ impl Shard {
         };
         let mut peers = self.peers.nodes().iter().map(link).collect();
         let repair = self.repair.counters();
+        let links = liveness.bad_links(self.cx.now);
+        let links = links.filter(|it| !it.peer().is_some_and(|it| self.peers.waits_with(it)));
         Observation {
             topology: Arc::clone(&self.cx.topology),
             counters: self.cx.counters,
@@ -157,7 +159,7 @@ impl Shard {
             corruptions_repaired: repair.damage_healed,
             clock_offset_ms: self.cx.clock_offset(),
             alarms,
-            obstacles: obstacles.chain(liveness.bad_links(self.cx.now)).collect(),
+            obstacles: obstacles.chain(links).collect(),
         }
     }
 

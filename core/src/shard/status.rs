@@ -57,7 +57,8 @@ impl Shard {
                     self.peers
                         .liveness
                         .stable_since(self.cx.now, peer)
-                        .is_some(),
+                        .is_some()
+                        || self.peers.waits_with(peer),
                 ),
             });
         }

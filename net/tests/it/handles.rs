@@ -157,6 +157,23 @@ async fn a_node_is_supervised_and_a_majority_with_lost_disks_founds_no_cluster()
     let tail = timeout(wait, tail.next());
     let (end, read, tail) = tokio::join!(jobs.end_offset(), unknown.read(..), tail);
     assert!(end.is_err() && read.unwrap_err().is_retryable() && tail.is_err());
+    for node in &emptied {
+        let shard = node
+            .observer()
+            .observe()
+            .await
+            .unwrap()
+            .shards
+            .remove(0)
+            .state;
+        let broken = shard.obstacles.iter().filter(|it| it.peer().is_some());
+        assert_eq!(broken.count(), 1, "only the missing node has no link");
+        let alarms = node.metrics().await.unwrap().alarms;
+        assert!(
+            alarms.iter().any(|it| it.starts_with("waiting for ")),
+            "{alarms:?}"
+        );
+    }
     let _survivor = start("0", "a");
     for node in emptied {
         let ended = timeout(HANG_TIMEOUT, node.stopped()).await.unwrap();

@@ -31,6 +31,18 @@ fn records_acknowledged_on_epoll_survive_a_kill_and_a_change_of_backend() {
 }
 
 #[test]
+fn the_unit_tries_again_until_its_disk_is_mounted() {
+    let unit = include_str!("../../deploy/ringwood.service");
+    for setting in ["\nCondition", "\nAssert", "\nRestartPreventExitStatus"] {
+        assert!(!unit.contains(setting), "{setting} would stop the restarts");
+    }
+    let mount_point = tempdir();
+    let failed = feed(command(current(), "serve").arg(mount_point.path()), b"");
+    assert_eq!(failed.status.code(), Some(5));
+    assert_eq!(std::fs::read_dir(mount_point.path()).unwrap().count(), 0);
+}
+
+#[test]
 fn the_log_has_timestamps_and_levels_and_can_be_json() {
     let home = tempdir();
     let nodes = Nodes::init(current(), home.path(), 1, "--logs a");

@@ -163,9 +163,19 @@ impl PeersState {
     pub(super) fn awaits_reports(&mut self, now: Nanos) -> bool {
         let is_unmet =
             |peer| self.liveness.is_connected(peer) && self.identities.incarnation(peer).is_none();
-        (self.awaited_founders)
-            .retain(|it| self.nodes.contains(it) && self.identities.incarnation(*it).is_none());
+        self.awaited_founders = self.missing_founders().collect();
         self.reports.awaits_reports(now, is_unmet) || !self.awaited_founders.is_empty()
+    }
+
+    fn missing_founders(&self) -> impl Iterator<Item = NodeId> {
+        let is_missing =
+            |it: &NodeId| self.nodes.contains(it) && self.identities.incarnation(*it).is_none();
+        self.awaited_founders.iter().copied().filter(is_missing)
+    }
+
+    /// Whether a connected peer is silent for a good reason: founders answer no heartbeat until all have met.
+    pub(super) fn waits_with(&self, peer: NodeId) -> bool {
+        self.missing_founders().next().is_some() && self.liveness.is_connected(peer)
     }
 
     pub(super) fn has_reported(&self, peer: NodeId) -> bool {
@@ -276,6 +286,13 @@ impl Peers<'_> {
         if now < until {
             alarms.push(format!(
                 "received {count} frames with damaged blocks from peers"
+            ));
+        }
+        let missing = Vec::from_iter(self.peers.missing_founders().map(|it| topology.name_of(it)));
+        if !missing.is_empty() {
+            alarms.push(format!(
+                "waiting for {}: a new cluster serves only once all its voters have connected",
+                missing.join(", ")
             ));
         }
         let refuses = |peer, why| format!("this node refuses {}: {why}", topology.name_of(peer));

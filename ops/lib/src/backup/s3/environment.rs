@@ -196,11 +196,25 @@ fn profile(text: &str, name: &str) -> BTreeMap<String, String> {
         if let Some(rest) = line.strip_prefix('[') {
             section = rest.split_once(']').map(|it| it.0.trim());
         } else if let Some((key, value)) = line.split_once('=').filter(|_| section == Some(name)) {
-            keys.insert(key.trim().to_uppercase(), value.trim().to_owned());
+            keys.insert(key.trim().to_uppercase(), without_comment(value).to_owned());
         }
     }
     keys.retain(|key, value| [KEY_ID, SECRET, TOKEN].contains(&&**key) && !value.is_empty());
     keys
+}
+
+/// A comment starts with `#` or `;` after white space. A secret may contain those, and start with them.
+fn without_comment(value: &str) -> &str {
+    let value = value.trim();
+    let starts_comment = |at: &usize| match at {
+        0 => value[1..].chars().next().is_none_or(char::is_whitespace),
+        _ => value[..*at].ends_with(char::is_whitespace),
+    };
+    let start = value
+        .match_indices(['#', ';'])
+        .map(|it| it.0)
+        .find(starts_comment);
+    value[..start.unwrap_or(value.len())].trim_end()
 }
 
 /// Refuses a value that cannot be part of a request. The message omits it, as it may be a secret.
@@ -230,6 +244,10 @@ fn check<'a>(name: &str, key: Key, value: &'a str) -> Result<&'a str, Failure> {
             false => "must be a URL that starts with https:// or http://",
         },
         Key::Region | Key::DefaultRegion if !is_plain(value) => "must be a name such as eu-west-1",
+        // The environment files of systemd and Docker keep it.
+        Key::AccessKeyId | Key::Token if without_comment(value) != value => {
+            "has a comment after its value"
+        }
         Key::AccessKeyId | Key::SecretAccessKey | Key::Token => match value.as_bytes() {
             [b'"', .., b'"'] | [b'\'', .., b'\''] => "has quotes around its value",
             _ => return Ok(value),
@@ -267,6 +285,7 @@ mod tests {
             "",
             "# aws_session_token = x",
             "aws_session_token=",
+            "aws_session_token = # none",
             "endpoint=x",
             "é]",
             "=",
@@ -275,8 +294,9 @@ mod tests {
             let mut sections = ["a", "ab", "b"].map(|name| {
                 let mut lines = Vec::from_iter((0..3).flat_map(|_| random.choice(noise)));
                 let key = format!(
-                    " aws_access_key_id {}{name}=",
-                    ["=", "= "][random.usize(..2)]
+                    " aws_access_key_id {}#{name};={}",
+                    ["=", "= "][random.usize(..2)],
+                    ["", "  # for backups", "\t;x = y"][random.usize(..3)]
                 );
                 lines.insert(random.usize(..4), &key);
                 format!(
@@ -285,10 +305,11 @@ mod tests {
                 )
             });
             random.shuffle(&mut sections);
-            let expected = BTreeMap::from([(KEY_ID.into(), "a=".into())]);
+            let expected = BTreeMap::from([(KEY_ID.into(), "#a;=".into())]);
             assert_eq!(profile(&sections.concat(), "a"), expected);
             assert!(profile(&sections.concat(), "c").is_empty());
         }
+        assert!(check(KEY_ID, Key::AccessKeyId, "a # for backups").is_err());
     }
 
     #[test]
