@@ -8,7 +8,7 @@ mod restore;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError as Code;
-use kafka_protocol::messages::{DescribeGroupsRequest, OffsetFetchRequest};
+use kafka_protocol::messages::{DescribeGroupsRequest, LeaveGroupRequest, OffsetFetchRequest};
 use ringwood_testing::kafka::member::{Member, coordinates, listed, result};
 use ringwood_testing::kafka::{Raw, text};
 use ringwood_testing::{Fleet, Nodes, current, eventually, tempdir, unused_address, wait_for};
@@ -34,6 +34,35 @@ fn await_coordinator(brokers: &Brokers, wanted: impl Fn(&str) -> bool) -> String
         found.is_some()
     });
     found.unwrap().clone()
+}
+
+#[test]
+fn members_that_close_during_a_rebalance_do_not_hold_up_the_next() {
+    let brokers = start(NO_DELAY);
+    let [mut slow, mut old, mut new] =
+        [(); 3].map(|()| Member::new(brokers.connect("n1"), "g", None));
+    let (mut raw, request) = (brokers.connect("n1"), DescribeGroupsRequest::default());
+    let request = request.with_groups(vec![text("g")]);
+    let mut await_count = |count| {
+        eventually("the group has its members", || {
+            raw.call(5, &request).groups[0].members.len() == count
+        })
+    };
+    // This version needs no second request.
+    (old.join_version, new.join_version) = (3, 3);
+    slow.join_and_sync("all");
+    old.send_join();
+    await_count(2);
+    slow.join_and_sync("half");
+    old.receive_join().unwrap();
+    new.send_join();
+    await_count(3);
+
+    old.send_join();
+    let leave = LeaveGroupRequest::default().with_group_id(text("g"));
+    old.raw.send(1, &leave.with_member_id(old.id.clone()));
+    drop((old, new));
+    await_count(1);
 }
 
 #[test]

@@ -45,6 +45,8 @@ pub(crate) struct Member {
     pub(crate) generation: Option<i32>,
     /// It has not asked for its assignment in this generation.
     pub(crate) owes_sync: bool,
+    /// Its first join has not been answered, so it cannot own a partition.
+    pub(crate) is_new: bool,
     pub(crate) joining: Waiter<Joined>,
     pub(crate) syncing: Waiter<Synced>,
 }
@@ -147,6 +149,7 @@ impl Member {
             session: Session::default(),
             generation: None,
             owes_sync: false,
+            is_new: false,
             joining: Waiter(None),
             syncing: Waiter(None),
         }
@@ -154,6 +157,17 @@ impl Member {
 
     pub(crate) fn is_static(&self) -> bool {
         self.profile.instance.is_some()
+    }
+
+    /// Whether its client has stopped waiting for its first join. It would get partitions that nobody reads, and
+    /// hold up the next rebalance until its session ends.
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.is_new
+            && self
+                .joining
+                .0
+                .as_ref()
+                .is_some_and(oneshot::Sender::is_closed)
     }
 
     pub(crate) fn renew_session(&mut self) {

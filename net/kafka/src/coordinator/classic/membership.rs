@@ -282,6 +282,7 @@ impl Membership {
             self.protocol_type = join.protocol_type;
         }
         let mut member = Box::new(Member::new(join.profile));
+        member.is_new = true;
         let reply = member.joining.wait();
         self.members.insert(join.member, member);
         self.rebalance_for_new_member(initial_delay, now);
@@ -364,6 +365,7 @@ impl Membership {
     pub(crate) fn answer_join(&mut self, id: &str, joined: Joined) {
         let member = self.member(id);
         member.joining.answer(Ok(joined));
+        member.is_new = false;
         member.renew_session();
     }
 

@@ -1,5 +1,6 @@
 //! JoinGroup, SyncGroup, Heartbeat and LeaveGroup.
 
+use std::cell::RefCell;
 use std::net::IpAddr;
 use std::time::Instant;
 
@@ -19,6 +20,25 @@ use crate::security::access::{Operation, User};
 use crate::wire::group::{Caller, Identity, JoinRequest, SyncRequest};
 use crate::wire::request::Header;
 use crate::wire::{Code, code, text};
+
+/// Removes a new member if its JoinGroup is dropped without an answer.
+struct Joining<'a> {
+    groups: &'a RefCell<Groups>,
+    group: &'a str,
+    member: &'a str,
+}
+
+impl Drop for Joining<'_> {
+    fn drop(&mut self) {
+        let groups = &mut *self.groups.borrow_mut();
+        let member =
+            (groups.by_name.get(self.group)).and_then(|it| it.membership.members.get(self.member));
+        if member.is_some_and(|it| it.has_given_up()) {
+            let (member, instance) = (self.member.into(), None);
+            let _ = groups.leave(self.group, &[Identity { member, instance }], Instant::now());
+        }
+    }
+}
 
 impl Coordinator {
     /// Runs a request of a member.
@@ -55,6 +75,11 @@ impl Coordinator {
         let join = describe_joiner(header, peer, request);
         let (id, protocol_type) = (join.member.clone(), join.protocol_type.clone());
         let delay = self.options.initial_rebalance_delay;
+        let _joining = Joining {
+            groups: &self.groups,
+            group,
+            member: &id,
+        };
         let run = |it: &mut Groups| it.join(group, &owner(user), join, delay, Instant::now());
         match self.in_rebalance(user, group, run).await {
             Ok(joined) => join_response(joined)

@@ -19,7 +19,7 @@ use ringwood_net::memory::wanted_back;
 use ringwood_net::security::handshake_failure;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
-use tokio::sync::{RwLock, RwLockReadGuard, Semaphore, SemaphorePermit, mpsc, oneshot};
+use tokio::sync::{RwLock, RwLockReadGuard, Semaphore, SemaphorePermit, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
@@ -172,7 +172,7 @@ async fn serve_requests(
         is_admitting: Cell::new(false),
     };
     let (queue, queued) = mpsc::channel(PIPELINE_COUNT_MAX);
-    let (connected, disconnected) = oneshot::channel::<()>();
+    let (connected, disconnected) = watch::channel(());
     let receive = async {
         connection.receive(incoming, reader, login, queue).await;
         drop(connected);
@@ -375,10 +375,10 @@ impl Connection<'_> {
         incoming: &Incoming<'_>,
         mut writer: impl AsyncWrite + Unpin,
         mut queued: mpsc::Receiver<Box<Queued<'_>>>,
-        mut disconnected: oneshot::Receiver<()>,
+        mut disconnected: watch::Receiver<()>,
     ) -> Option<()> {
         let (broker, mut announced) = (self.broker, None);
-        let mut consumer = Consumer::new(broker);
+        let (mut consumer, mut has_left) = (Consumer::new(broker), disconnected.clone());
         loop {
             let next = tokio::select! {
                 biased;
@@ -467,8 +467,10 @@ impl Connection<'_> {
                     };
                     let frame = tokio::select! {
                         biased;
-                        _ = &mut disconnected, if is_change(header.key) => return None,
+                        _ = disconnected.changed(), if is_change(header.key) => return None,
                         frame = Box::pin(answer) => frame.filter(|_| !user.must_log_in_again())?,
+                        // A consumer that closes during a rebalance has queued its LeaveGroup behind this.
+                        _ = has_left.changed(), if header.key == ApiKey::JoinGroup => continue,
                     };
                     if let Some(producer) = announcer.filter(|_| header.error.get() == 0) {
                         announced = Some(broker.stalls.announce(producer));
