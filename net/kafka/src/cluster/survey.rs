@@ -217,6 +217,11 @@ impl Survey {
         (self.status.latest.borrow().as_ref()).is_some_and(|it| it.started_at >= time)
     }
 
+    /// Whether this node was in a minority at the last survey, however old.
+    pub(crate) fn was_minority(&self) -> bool {
+        (self.status.latest.borrow().as_ref()).is_some_and(|it| it.value.is_minority)
+    }
+
     /// A log's leader and term at the last survey, however old. If there was none, another survey starts.
     pub(crate) fn leader(&self, log: GroupId) -> Option<(NodeId, u64)> {
         let latest = self.status.latest.borrow();

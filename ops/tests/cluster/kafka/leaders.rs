@@ -1,6 +1,6 @@
 //! Clients that follow leaders, read in their rack, and outlive a recovery.
 
-use std::io::BufReader;
+use std::io::{BufReader, ErrorKind};
 use std::process::Stdio;
 
 use kafka_protocol::ResponseError as Code;
@@ -263,12 +263,15 @@ fn a_node_in_a_minority_serves_its_own_partitions_and_sends_clients_away() {
 
     brokers.fleet.running.clear();
     brokers.serve(nodes[1]);
-    let answers = |brokers: &Brokers| {
+    let failure = |brokers: &Brokers| {
         let mut raw = brokers.connect(nodes[1]);
         raw.send(0, &ApiVersionsRequest::default());
-        raw.receive::<ApiVersionsRequest>(0).is_ok()
+        raw.receive::<ApiVersionsRequest>(0)
+            .err()
+            .map(|it| it.kind())
     };
-    eventually("it has nothing to serve", || !answers(&brokers));
+    eventually("it has nothing to serve", || failure(&brokers).is_some());
+    assert_eq!(failure(&brokers), Some(ErrorKind::ConnectionReset));
     brokers.serve(nodes[2]);
-    eventually("it has a majority again", || answers(&brokers));
+    eventually("it has a majority again", || failure(&brokers).is_none());
 }

@@ -152,6 +152,11 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login<'_>) ->
             let _ = stream.try_write(&[0x15, 3, 3, 0, 2, 2, 10]);
         }
     }
+    // Such a node sends its clients away, and only a reset makes all of them retry. If a new connection just ends,
+    // franz-go assumes wrong TLS or SASL settings, and fails its records.
+    if broker.cluster.survey().was_minority() || broker.cluster.is_removed() {
+        let _ = stream.set_zero_linger();
+    }
     Some(())
 }
 
