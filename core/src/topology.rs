@@ -199,8 +199,8 @@ pub struct Log {
     /// Its kept log, once compaction has been turned on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub kept: Option<GroupId>,
-    /// The epoch of its first Kafka batches, above those of deleted logs with its name. It is stored from
-    /// [`Level::V4`] on.
+    /// The epoch of its first Kafka batches: above those of deleted logs with its name, or that of the log in the
+    /// backup from which it was restored.
     #[serde(default, skip_serializing_if = "is_default")]
     pub first_epoch: i32,
     /// The restores, recoveries and accepted losses that may have cut it, oldest first.

@@ -26,6 +26,9 @@ pub struct StorageChange {
     /// The end in the backup of a log that is being restored.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) restored_end: Option<u64>,
+    /// The epoch of its records in the backup. Release 0.1.5 ignores it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) restored_epoch: Option<i32>,
 }
 
 impl StorageChange {
@@ -217,10 +220,8 @@ impl Catalog {
     pub(super) fn change_storage(&mut self, group: GroupId, change: StorageChange) {
         self.alter(group, |log| {
             log.tiering = log.tiering.changed(change.tiering);
-            if let Some((point, end)) = log.restores.last_mut().zip(change.restored_end)
-                && log.restoring.is_some()
-            {
-                point.offset = end;
+            if let Some(end) = log.restoring.and(change.restored_end) {
+                log.continue_history(change.restored_epoch, end);
             }
             if log.tiering.is_on() {
                 // Explicit limits keep the nodes' own `--retain` flags away.

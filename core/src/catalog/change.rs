@@ -263,6 +263,9 @@ pub struct LogOptions {
     pub(super) record_size_max: Option<u64>,
     #[serde(skip_serializing_if = "is_default")]
     pub(super) storage: StorageChange,
+    /// Release 0.1.5 ignores it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) follows_first: bool,
 }
 
 impl LogOptions {
@@ -363,10 +366,10 @@ impl LogOptions {
         self
     }
 
-    /// Where readers of an earlier log with this name continue, once it is restored.
+    /// Lets the readers of this epoch continue at `end` in a log that is being restored.
     #[doc(hidden)]
-    pub fn restored_end(mut self, end: u64) -> Self {
-        self.storage.restored_end = Some(end);
+    pub fn continuing(mut self, epoch: i32, end: u64) -> Self {
+        (self.storage.restored_epoch, self.storage.restored_end) = (Some(epoch), Some(end));
         self
     }
 
@@ -385,6 +388,45 @@ impl LogOptions {
             },
             ..Self::default()
         }
+    }
+
+    /// Also gives all logs of a change the other settings of the first, as for the partitions of a topic.
+    #[doc(hidden)]
+    pub fn follow_first(mut self) -> Self {
+        self.follows_first = true;
+        self
+    }
+
+    /// Takes each setting that is not set from `model`, if one of `logs` differs in it.
+    pub(super) fn following(mut self, model: &Log, logs: &[&Log]) -> Self {
+        let number = |own: &mut Option<u64>, of: fn(&Log) -> Option<u64>| {
+            let differs = logs.iter().any(|it| of(it) != of(model));
+            *own = own.or(differs.then(|| of(model).unwrap_or(u64::MAX)));
+        };
+        let switch = |own: &mut Option<bool>, of: fn(&Log) -> bool| {
+            *own = own.or(logs.iter().any(|it| of(it) != of(model)).then(|| of(model)));
+        };
+        let (compaction, tiering) = (&mut self.compaction, &mut self.storage.tiering);
+        number(&mut self.retain_seconds, |it| it.retention?.seconds);
+        number(&mut self.retain_bytes, |it| it.retention?.bytes);
+        number(&mut self.granularity.bytes, |it| it.granularity.bytes);
+        number(&mut self.granularity.millis, |it| it.granularity.millis);
+        number(&mut self.record_size_max, |it| it.record_size_max);
+        switch(&mut compaction.on, |it| it.compaction.is_on());
+        number(&mut compaction.tombstone_ms, |it| {
+            it.compaction.tombstone_ms
+        });
+        number(&mut compaction.lag_min_ms, |it| it.compaction.lag_min_ms);
+        number(&mut compaction.lag_max_ms, |it| it.compaction.lag_max_ms);
+        number(&mut compaction.dirty_ppm, |it| it.compaction.dirty_ppm);
+        switch(&mut tiering.on, |it| it.tiering.is_on());
+        number(&mut tiering.local_bytes, |it| it.tiering.local_bytes);
+        number(&mut tiering.local_seconds, |it| it.tiering.local_seconds);
+        // Any limit of its own, even none, keeps the nodes' `--retain` flags away.
+        if model.retention.is_some() && logs.iter().any(|it| it.retention.is_none()) {
+            self.retain_seconds = self.retain_seconds.or(Self::like(model).retain_seconds);
+        }
+        self
     }
 
     /// Kafka's `segment.bytes`: how far the log may exceed its size limit. `None` restores the default.

@@ -1,6 +1,9 @@
 //! Starts an epoch whenever offsets are used again, so that Kafka consumers notice: after a restore, a recovery
 //! or an accepted loss, and in a log that has the name of a deleted one.
 //!
+//! A log keeps the epochs whose records it still has, each with the offset up to which it has them. A reader of
+//! any other epoch has read other records, and starts again.
+//!
 //! Epochs count the seconds since 2020. Two clusters that are restored from one backup know nothing of each
 //! other, and only the time tells them apart.
 
@@ -64,6 +67,18 @@ impl Catalog {
         } else if first > log.record_epoch() {
             (log.first_epoch, log.restores) = (first, Vec::new());
         }
+    }
+
+    /// Whether the readers of `name` that have the epoch of a backup's log have read that log. Epochs of other
+    /// names and other clusters can be equal by chance, as all start at 0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_continued_by(&self, name: &str, log: &Log, is_foreign: bool) -> bool {
+        name == log.name && !(is_foreign && self.may_have_deleted(name))
+    }
+
+    pub(super) fn may_have_deleted(&self, name: &str) -> bool {
+        self.deleted_epochs.contains_key(&name_hash(name))
     }
 
     /// Applies [`Edit::StartEpochs`](super::Edit::StartEpochs).
@@ -140,6 +155,19 @@ impl Log {
         } else {
             ELECTION_MARGIN
         })
+    }
+
+    /// Records that a log which is being restored has the records of `epoch` up to `end`. Its present epoch stays.
+    pub(super) fn continue_history(&mut self, epoch: Option<i32>, end: u64) {
+        let Some((point, earlier)) = self.restores.split_last_mut() else {
+            return;
+        };
+        point.offset = end;
+        // A log that a cluster's restore has deferred has its whole history already.
+        let is_new = earlier.iter().all(|it| it.offset == 0);
+        if let Some(epoch) = epoch.filter(|it| is_new && (0..point.epoch).contains(it)) {
+            (self.first_epoch, self.restores) = (epoch, vec![*point]);
+        }
     }
 
     /// The forced replica has reported where it continues.

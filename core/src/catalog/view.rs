@@ -11,7 +11,7 @@ use crate::archive::ArchivedPart;
 use crate::gossip::State;
 use crate::id::{GroupId, NodeId, UnixSeconds};
 use crate::topology::Retention;
-use crate::topology::{CATALOG, Compaction, Level, Tiering, Topology, is_default};
+use crate::topology::{CATALOG, Compaction, Granularity, Level, Tiering, Topology, is_default};
 
 /// A cluster's members, logs and operations, as one node knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,6 +158,9 @@ pub struct LogView {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub tiering: Tiering,
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub granularity: Granularity,
     /// Only `Client::overview_with_sizes` sets it.
     #[doc(hidden)]
     #[serde(skip)]
@@ -312,6 +315,7 @@ impl Catalog {
             max_record_size: log.record_size_max,
             compaction: log.compaction,
             tiering: log.tiering,
+            granularity: log.granularity,
             archived: None,
             is_restoring: log.restoring.is_some(),
             settings: log.settings.clone(),

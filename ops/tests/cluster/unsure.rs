@@ -37,7 +37,7 @@ fn stuck_log(dev: &Dev) -> String {
 }
 
 /// Whether the durable-LSN marker covers the whole journal. Only then is a lost tail detected.
-fn is_marked_durable(dir: &Path) -> bool {
+pub(crate) fn is_marked_durable(dir: &Path) -> bool {
     let inspect = |path: &Path| json(&run(&["inspect", "-o", "json"], path));
     let head = &inspect(dir)["journal"]["head"]["lsn"];
     head.is_string() && *head == inspect(&dir.join("journal.persist"))["durable_through"]["lsn"]

@@ -26,6 +26,7 @@ impl Planner<'_> {
         changes: &SettingChanges,
         assignments: Option<&[Vec<NodeId>]>,
     ) -> Result<Edit, Refusal> {
+        let options = &self.inherit(names, *options)?;
         let compaction = Compaction::default().changed(options.compaction);
         self.catalog.check_compaction_settings(compaction)?;
         let main = Vec::from_iter(names.iter().map(String::as_str));
@@ -304,6 +305,8 @@ impl Planner<'_> {
     ) -> Result<Edit, Refusal> {
         let groups = self.find_logs(names)?;
         self.plan.summary = format!("alter {}", listed(names));
+        let first = names.first().filter(|_| options.follows_first);
+        let options = &first.map_or(*options, |it| self.align(it, &groups, *options));
         let settings = self.settings_change(names, changes)?;
         let granularity = self.granularity_change(options)?;
         let granularity = granularity.map(|change| (change, groups.iter().copied().collect()));

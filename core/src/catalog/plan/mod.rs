@@ -4,6 +4,7 @@ mod assignments;
 mod logs;
 mod members;
 mod repairs;
+mod topics;
 mod users;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -45,16 +45,15 @@ fn end_of(restores: &[RestorePoint], current: i32, epoch: i32) -> Option<(i32, u
     }
     let count = restores.partition_point(|it| it.epoch <= epoch);
     let known = of_records(&restores[..count]);
-    // A reader of an unknown epoch comes from another restore, which may have ended anywhere in the one before.
-    let cuts = &restores[count.saturating_sub((known != epoch).into())..];
-    let end = cuts.iter().map(|it| it.offset).min()?;
-    Some((known, if count == 0 && known != epoch { 0 } else { end }))
+    let end = restores[count..].iter().map(|it| it.offset).min();
+    // A reader of an unknown epoch comes from another restore or creation, which may share no record with this log.
+    Some((known, end.filter(|_| known == epoch).unwrap_or(0)))
 }
 
 /// Where a reader of this epoch has to go back to, if that is known and below its offset.
 pub(crate) fn cut_below(log: &Log, epoch: i32, offset: i64) -> Option<i64> {
     let end = end_of(&cuts(log), i32::MAX, epoch)?.1.cast_signed();
-    (!log.is_forced && log.restoring.is_none() && end < offset).then_some(end)
+    (!log.is_forced && end < offset).then_some(end)
 }
 
 impl Cluster {
@@ -120,10 +119,10 @@ mod tests {
             (0, Some((0, 100))),
             (5, Some((0, 0))),
             (10, Some((10, 200))),
-            (15, Some((10, 100))),
+            (15, Some((10, 0))),
             (20, None),
             (22, None),
-            (25, Some((20, 200))),
+            (25, Some((20, 0))),
         ] {
             assert_eq!(end_of(&restores, 22, epoch), end, "{epoch}");
         }

@@ -22,6 +22,7 @@ use super::classic::member::{Member, Profile};
 use super::classic::membership::{Membership, State};
 use super::consumer::Stored;
 use super::offsets::{Committed, Offsets, Partition};
+use super::outdated::Horizon;
 use super::quota::Owner;
 use super::table::{Group, Groups};
 use super::transaction::Transaction;
@@ -69,6 +70,8 @@ struct StoredGroup<B> {
     owner: Owner,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     idle_since: Option<UnixSeconds>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    horizon: Option<Horizon>,
     /// With this, `members` only shows earlier releases that the group is in use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     consumers: Option<Stored>,
@@ -189,6 +192,7 @@ impl<B: From<Bytes> + Into<Bytes>> StoredGroup<B> {
             leader: membership.leader.clone(),
             owner: group.owner.clone(),
             idle_since: group.idle_since,
+            horizon: membership.horizon,
             consumers: membership.consumers.as_ref().map(|it| it.take_all()),
             parts: None,
         }
@@ -207,6 +211,7 @@ impl<B: From<Bytes> + Into<Bytes>> StoredGroup<B> {
             protocol: self.protocol,
             generation: self.generation,
             leader: self.leader,
+            horizon: self.horizon,
             members: members.collect(),
             ..Membership::default()
         };

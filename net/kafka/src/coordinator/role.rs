@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout, timeout_at};
 use super::consumer::Topics;
 use super::edit::EDIT_LEASE;
 use super::election::{COORDINATOR_TTL, STAND_IN_DELAY, await_lease};
+use super::outdated::Horizon;
 use super::store::{self, LOG, Origin, Reader, Writer};
 use super::table::{Groups, Sweep};
 use super::transaction;
@@ -385,6 +386,7 @@ impl Coordinator {
     ) -> Result<T, Code> {
         let own_token = self.await_groups().await?;
         self.groups.borrow_mut().time = transaction::now();
+        self.update_horizon();
         let result = access(&mut self.groups.borrow_mut());
         self.groups.borrow_mut().backlog.add_probe();
         let needed = self.groups.borrow().backlog.added_count();
@@ -404,6 +406,15 @@ impl Coordinator {
             self.work.notify_one();
             let _ = roles.changed().await;
         }
+    }
+
+    fn update_horizon(&self) {
+        let (topology, known) = (
+            self.cluster.topology(),
+            &mut self.groups.borrow_mut().horizon,
+        );
+        known.take_if(|it| it.0 != topology.revision);
+        known.get_or_insert_with(|| (topology.revision, Horizon::of(&topology)));
     }
 
     /// Repeats a request for a transactional id while it has to wait. The result may depend on

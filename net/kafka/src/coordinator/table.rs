@@ -12,6 +12,7 @@ use super::backlog::Backlog;
 use super::classic::member::{Joined, Reply, Synced};
 use super::classic::membership::{Join, Membership, State};
 use super::offsets::{Committed, Offsets, Partition};
+use super::outdated::Horizon;
 use super::quota::{Owner, Usage};
 use super::transaction::Transactions;
 use crate::wire::Code;
@@ -55,6 +56,8 @@ pub(super) struct Groups {
     pub(super) order: u64,
     /// The [`Committed::time`] of the offsets that take effect now.
     pub(super) time: i64,
+    /// The present one, with the topology's revision.
+    pub(super) horizon: Option<(u64, Horizon)>,
     /// The last group that the sweep has visited.
     swept: Option<String>,
     /// The last request that was refused for lack of memory.
@@ -163,9 +166,11 @@ impl Groups {
         now: Instant,
         change: impl FnOnce(&mut Membership) -> T,
     ) -> Option<T> {
+        let horizon = self.horizon.map(|it| it.1);
         self.edit(name, |group| {
             let was_empty = group.is_empty();
             let result = group.change_members(change);
+            group.membership.set_horizons(horizon);
             if !(was_empty && group.is_empty()) {
                 group.used_at = now;
                 group.membership.needs_saving |= group.idle_since.take().is_some();

@@ -37,6 +37,8 @@ pub struct Counters {
     pub refused_sessions: AtomicU64,
     /// How often it has told a consumer where a restore or recovery has cut a partition.
     pub rewinds: AtomicU64,
+    /// The committed offsets that it has moved back to such a cut, or refused in a transaction.
+    pub outdated_commits: AtomicU64,
     /// The connections that it has closed to wake a transactional producer.
     pub stalled_offsets: AtomicU64,
     /// Those that it has closed because their unread records held memory that others waited for.

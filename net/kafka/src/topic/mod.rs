@@ -99,6 +99,37 @@ impl Topic<'_> {
         in_sync_warning(&self.partitions[0].settings, fewest)
     }
 
+    /// A warning for each way in which partitions lack its settings.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn differences(&self) -> Vec<String> {
+        type Test = fn(&LogView, &LogView) -> bool;
+        let tests: [(&str, Test); 5] = [
+            ("retention", |a, b| {
+                a.retention.unwrap_or_default() == b.retention.unwrap_or_default()
+            }),
+            ("compaction", |a, b| a.compaction == b.compaction),
+            ("tiering", |a, b| a.tiering.local() == b.tiering.local()),
+            ("record size limit", |a, b| {
+                a.max_record_size == b.max_record_size
+            }),
+            ("segment size or time", |a, b| {
+                a.granularity == b.granularity
+            }),
+        ];
+        let warning = |(what, is_same): (&str, Test)| {
+            let others = self
+                .partitions
+                .iter()
+                .filter(|it| !is_same(it, self.partitions[0]));
+            let names = Vec::from_iter(others.map(|it| &*it.name)).join(", ");
+            (!names.is_empty()).then(|| format!(
+                "the {what} of {names} is not the topic's; 'ringwood topic alter {}' corrects that", self.name
+            ))
+        };
+        tests.into_iter().filter_map(warning).collect()
+    }
+
     #[must_use]
     pub fn rules(&self) -> Rules {
         let first = self.partitions[0];

@@ -137,6 +137,7 @@ pub fn restore<'a>(
             }
         }
         let (catalog, mut size) = (client.catalog().await.map_err(unfinished)?, 0);
+        let is_foreign = backup.is_archive || catalog.is_foreign(&backup.catalog);
         for it in targets {
             let found = catalog
                 .topology()
@@ -157,11 +158,10 @@ pub fn restore<'a>(
             ));
                 fence = 0;
             }
-            alter(
-                std::slice::from_ref(it),
-                LogOptions::default().restored_end(end),
-            )
-            .await?;
+            if catalog.is_continued_by(&it.name, it.log, is_foreign) {
+                let options = LogOptions::default().continuing(it.log.record_epoch(), end);
+                alter(std::slice::from_ref(it), options).await?;
+            }
             for (from, to) in it
                 .log
                 .kept

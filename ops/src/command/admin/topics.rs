@@ -78,29 +78,22 @@ pub(crate) struct Create {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(group(clap::ArgGroup::new("change").required(true).multiple(true)))]
 pub(crate) struct Alter {
     /// The topic
     #[arg(value_parser = parse_topic)]
     topic: String,
     /// Set a setting under Kafka's name; may be repeated
-    #[arg(long = "set", short = 'c', aliases = ["config", "topic-config"], group = "change")]
+    #[arg(long = "set", short = 'c', aliases = ["config", "topic-config"])]
     #[arg(value_name = "NAME=VALUE", value_parser = parse_setting)]
     settings: Vec<Edit>,
     /// Give a setting its default; may be repeated
-    #[arg(long, alias = "delete", value_name = "NAME", group = "change")]
+    #[arg(long, alias = "delete", value_name = "NAME")]
     reset: Vec<String>,
     /// Number of replicas, 1 to 7; 2 becomes 3
-    #[arg(
-        long,
-        short,
-        alias = "replication-factor",
-        value_name = "N",
-        group = "change"
-    )]
+    #[arg(long, short, alias = "replication-factor", value_name = "N")]
     replicas: Option<i16>,
     /// Add partitions until there are N; this is a change of its own
-    #[arg(long, short, value_name = "N", value_parser = parse_count::<i32>, group = "change")]
+    #[arg(long, short, value_name = "N", value_parser = parse_count::<i32>)]
     #[arg(conflicts_with_all = ["settings", "reset", "replicas"])]
     partitions: Option<i32>,
     #[command(flatten)]
@@ -325,6 +318,10 @@ async fn list(client: &Client, global: &Global) -> Result<Exit, Failure> {
     print(global, &document, &output::table_text(&mut table))
 }
 
+fn warnings(topic: &Topic<'_>) -> impl Iterator<Item = String> {
+    topic.warning().into_iter().chain(topic.differences())
+}
+
 fn summary(topic: &Topic<'_>) -> Value {
     json!({
         "name": topic.name,
@@ -333,7 +330,7 @@ fn summary(topic: &Topic<'_>) -> Value {
         "size_bytes": size(topic).map(Wide),
         "archived_bytes": Wide(logs::archived_size(topic.partitions.iter().copied())),
         "settings": topic.settings(),
-        "warnings": topic.warning().as_slice(),
+        "warnings": Value::from_iter(warnings(topic)),
     })
 }
 
@@ -391,7 +388,7 @@ async fn describe(
     );
     let line = |(name, value): (&String, &String)| format!("  {name}={}\n", value.escape_debug());
     text.extend(set.iter().map(line));
-    text.extend(topic.warning().map(|it| format!("warning: {it}\n")));
+    text.extend(warnings(&topic).map(|it| format!("warning: {it}\n")));
     let mut document = summary(&topic);
     if all {
         text += "defaults:\n";

@@ -22,6 +22,51 @@ fn sorted(text: &str) -> Vec<&str> {
 }
 
 #[test]
+fn a_recreated_or_altered_partition_gets_the_settings_of_its_topic() {
+    let fleet = Fleet::start(1, "--logs a --shards 1");
+    let settings = |log: &str| {
+        let log = fleet.json(&format!("log describe {log} --timeout 60s"));
+        [
+            "retention",
+            "compaction",
+            "max_record_size_bytes",
+            "wanted_replicas",
+        ]
+        .map(|it| log[it].clone())
+    };
+    fleet.run("topic create t -p 3 -r 1 -c retention.ms=7d -c cleanup.policy=compact,delete -c max.message.bytes=2MiB");
+    let wanted = settings("t-0");
+    fleet.run("log delete t-1 --yes");
+    fleet.fails(5, "log create t-1 b", "t-1 must get a topic's settings");
+    fleet.run("log create t-1");
+    assert_eq!(settings("t-1"), wanted);
+    // This one is no partition.
+    fleet.run("log create t-2024");
+    assert!(settings("t-2024")[1].is_null());
+
+    fleet.run("log alter t-1 --compact=off --retain-size 1GB");
+    fleet.run("log alter t-2 --retain-for off --max-record-size 3MiB");
+    let text = fleet.run("topic describe t");
+    for part in [
+        "retention of t-1, t-2 is",
+        "compaction of t-1 is",
+        "limit of t-2 is",
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
+    let plan = fleet.run("topic alter t");
+    assert!(plan.contains("the settings of t-0"), "{plan}");
+    assert_eq!(fleet.json("topic describe t")["warnings"], json!([]));
+    fleet.run("log delete t-0 --yes");
+    fleet.run("log create t-0");
+    eventually("all are alike", || {
+        ["t-0", "t-1", "t-2"]
+            .iter()
+            .all(|it| settings(it) == wanted)
+    });
+}
+
+#[test]
 fn topics_are_administered_with_the_rules_of_the_listener() {
     let brokers = Brokers::start(1, "");
     let (fleet, raw) = (&brokers.fleet, &mut brokers.connect("n1"));

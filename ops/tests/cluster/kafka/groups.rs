@@ -4,6 +4,7 @@ mod consumer;
 mod edit;
 mod failover;
 mod monitors;
+mod outdated;
 mod restore;
 
 use bytes::Bytes;

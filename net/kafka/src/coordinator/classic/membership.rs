@@ -13,6 +13,7 @@ use super::member::{Joined, Member, Profile, Reply, Synced, answered};
 use super::rebalance::Timer;
 use crate::coordinator::consumer::Consumers;
 use crate::coordinator::offsets::Partition;
+use crate::coordinator::outdated::Horizon;
 use crate::wire::Code;
 use crate::wire::consumer::{decode_assignment, subscription};
 use crate::wire::group::{Caller, Identity, SyncRequest, subscribed_topics};
@@ -50,6 +51,8 @@ pub(crate) struct Membership {
     /// The ids that were handed out but have not joined yet, and when they expire.
     pub(crate) pending: BTreeMap<String, Instant>,
     pub(crate) timer: Option<Timer>,
+    /// That of the last assignment.
+    pub(crate) horizon: Option<Horizon>,
     /// An answer depends on a change that the next coordinator must know.
     pub(crate) needs_saving: bool,
     /// Set if the group has the `consumer` protocol. It then has all members, and `state` only says

@@ -173,7 +173,7 @@ impl Membership {
         if self.protocol_type == CONSUMER && self.protocol == COOPERATIVE {
             self.withhold_kept();
         }
-        (self.state, self.needs_saving) = (State::Stable, true);
+        (self.state, self.horizon, self.needs_saving) = (State::Stable, None, true);
     }
 
     /// Takes the partitions that one member still has out of the others' assignments. That member then

@@ -112,7 +112,7 @@ impl Membership {
             group.admit(id, None);
             group.describe(id, details);
             let member = group.member(id);
-            member.epoch = epoch;
+            (member.epoch, member.horizon) = (epoch, self.horizon);
             member.assigned = assigned.iter().map(|it| (*it, epoch)).collect();
             member.target = BTreeSet::from_iter(assigned);
             claims.push((id, kept, epoch));
@@ -137,6 +137,7 @@ impl Membership {
             self.members.insert(id.clone(), Box::new(member));
             self.leader.clone_from(id);
         }
+        self.horizon = group.members.values().filter_map(|it| it.horizon).min();
         (self.protocol, self.needs_saving) = (self.elect_protocol(), true);
         self.rebalance(now);
     }

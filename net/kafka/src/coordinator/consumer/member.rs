@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::assignor::Assignor;
 use crate::coordinator::classic::member::Session;
+use crate::coordinator::outdated::Horizon;
 use crate::wire::consumer::Part;
 
 /// The memory of a member and of each name in it, without their text.
@@ -49,6 +50,9 @@ pub(crate) struct Consumer {
     /// It is told to give these up, and owns them until it confirms that.
     #[serde(with = "pairs")]
     pub(crate) revoking: Holdings,
+    /// From when it last went from no partition to some.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) horizon: Option<Horizon>,
     /// Its memory, without its partitions.
     #[serde(skip)]
     pub(super) size: usize,

@@ -162,7 +162,7 @@ impl Consumers {
         self.needs_targets |= member.is_none();
         self.members.insert(id.into(), member.unwrap_or_default());
         let member = self.edit(id);
-        (member.epoch, member.is_parked) = (0, false);
+        (member.epoch, member.is_parked, member.horizon) = (0, false, None);
         member.size = member.details.size(id);
     }
 
@@ -219,6 +219,12 @@ impl Consumers {
         has_any
     }
 
+    /// Asks a member to give up all partitions. It then gains those of its target again.
+    pub(super) fn revoke_all(&mut self, id: &str) {
+        let member = self.edit(id);
+        member.revoking.append(&mut member.assigned);
+    }
+
     /// Gives a member an epoch that it has not had.
     fn advance(&mut self, id: &str) -> i32 {
         self.epoch = self.epoch.max(self.members[id].epoch.saturating_add(1));
@@ -252,7 +258,9 @@ impl Consumers {
         let is_behind = member.epoch < self.epoch && !must_revoke;
         if is_behind || !released.is_empty() || !gained.is_empty() {
             let epoch = self.advance(id);
-            (self.member(id).assigned).extend(gained.iter().map(|part| (*part, epoch)));
+            let member = self.member(id);
+            member.horizon = member.horizon.filter(|_| !member.assigned.is_empty());
+            (member.assigned).extend(gained.iter().map(|part| (*part, epoch)));
             self.owned.extend(&gained);
         }
         has_lost || !gained.is_empty()

@@ -1,9 +1,8 @@
 //! OffsetCommit, OffsetFetch and OffsetDelete.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use futures_util::future::join_all;
 use kafka_protocol::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
@@ -16,10 +15,8 @@ use kafka_protocol::messages::offset_fetch_response::{
 };
 use kafka_protocol::messages::{OffsetCommitResponse, OffsetDeleteResponse, OffsetFetchResponse};
 use ringwood_core::id::GroupId;
-use tokio::time::timeout;
 
 use super::owner;
-use crate::cluster::epochs::cut_below;
 use crate::coordinator::Coordinator;
 use crate::coordinator::offsets::{Committed, Offsets, Partition};
 use crate::coordinator::table::Groups;
@@ -31,9 +28,6 @@ use crate::wire::{Code, code, text};
 
 /// Kafka's default limit for the text that is committed with an offset.
 const METADATA_SIZE_MAX: usize = 4096;
-
-/// A commit does not wait longer for a partition's end.
-const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Coordinator {
     /// The log of a partition whose offsets the user may fetch (`Describe`) or change (`Read`).
@@ -84,45 +78,6 @@ impl Coordinator {
         })
     }
 
-    /// Moves offsets back to where a deletion of the topic, a restore or a recovery has taken their records away, and
-    /// counts them. Their leader epoch shows that, or else the partitions that their member holds.
-    pub(in crate::coordinator) fn rewind_outdated(
-        &self,
-        groups: &Groups,
-        caller: &Caller,
-        commits: &mut BTreeMap<Partition, Committed>,
-    ) -> usize {
-        let topology = self.cluster.topology();
-        let member = (groups.by_name.get(&caller.group)).and_then(|it| {
-            it.membership
-                .consumers
-                .as_ref()?
-                .members
-                .get(&caller.member)
-        });
-        let outdated = commits.iter_mut().filter_map(|(partition, it)| {
-            let log = topology.logs.get(&it.log)?;
-            // Go clients send epoch 0 for none.
-            if let Some(epoch) = it.leader_epoch.filter(|it| *it > 0) {
-                // A cut whose offset is not known yet applies to it later.
-                it.restore_epoch = it.restore_epoch.min(epoch);
-                return cut_below(log, epoch, it.offset).map(|cut| it.offset = cut);
-            } else if log.first_epoch == 0 || it.offset <= 0 {
-                return None;
-            }
-            let topic = self.cluster.client().log_id(&log_name(&partition.topic, 0));
-            let held = || {
-                member
-                    .iter()
-                    .flat_map(|it| it.owned())
-                    .filter(|it| it.1 == partition.index)
-            };
-            (held().all(|it| Some(it.0) != topic) && held().any(|it| topology.is_deleted(it.0)))
-                .then(|| it.offset = 0)
-        });
-        outdated.count()
-    }
-
     /// Passes the valid offsets to `commit`, and returns a result for each partition.
     pub(in crate::coordinator) async fn commit_with(
         &self,
@@ -152,23 +107,6 @@ impl Coordinator {
             }
         }
         results
-    }
-
-    /// Epoch 0 may mean none. But after a cut, an offset beyond the log's end shows that it is a real epoch.
-    async fn rewind_beyond_end(&self, commits: &mut BTreeMap<Partition, Committed>) {
-        let (topology, client) = (&self.cluster.topology(), self.cluster.client());
-        let doubtful = commits.values_mut().filter(|it| it.leader_epoch == Some(0));
-        let checks = doubtful.filter_map(|it| {
-            let log = topology.logs.get(&it.log)?;
-            let cut = cut_below(log, 0, it.offset)?;
-            Some(async move {
-                let end = timeout(END_TIMEOUT, client.end_offset(&log.name)).await;
-                if matches!(end, Ok(Ok(end)) if end.cast_signed() < it.offset) {
-                    it.offset = cut;
-                }
-            })
-        });
-        join_all(checks).await;
     }
 
     pub(super) async fn commit_offsets(

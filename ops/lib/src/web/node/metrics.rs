@@ -383,6 +383,7 @@ impl Scrape {
         ])?;
         out.counter("kafka_fetch_sessions", "Fetch sessions that consumers have asked for.", kafka.wanted_sessions.load(Ordering::Relaxed))?;
         out.counter("kafka_refused_fetch_sessions", "Fetch sessions that were refused for lack of memory.", kafka.refused_sessions.load(Ordering::Relaxed))?;
+        out.counter("kafka_outdated_commits", "Offsets that were committed for records that a deletion, restore or recovery has taken away.", kafka.outdated_commits.load(Ordering::Relaxed))?;
         let count = kafka.rewinds.load(Ordering::Relaxed);
         out.counter("kafka_rewinds", "Times that a consumer was told where a restore or recovery has cut a partition.", count)
     }

@@ -100,6 +100,7 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
     assert_eq!(end_of(&mut raw, 4, 0), (0, 2));
     // This epoch may be that of another topic with the same name.
     assert_rewound(&mut member, 8, 2, 0);
+    member.join_and_sync("all");
     assert_commit_with_epoch_0_counts(&mut member, 3);
 
     let address = unused_address();

@@ -1,0 +1,178 @@
+//! Commits of offsets whose records a deletion, a restore, a recovery or an accepted loss has taken away.
+//!
+//! Such a commit moves the group to the first record that it has not read. Its leader epoch shows where that is. But
+//! a commit need not have one, and epoch 0 may mean none, as it does for Go clients. Such a commit is outdated if its
+//! member has held the partition since before the event. The member then has to give the partition up, so that it
+//! continues at the stored offset, and its later commits count.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use ringwood_core::id::GroupId;
+use ringwood_core::topology::{Log, RestorePoint, Topology};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::Coordinator;
+use super::classic::membership::{Membership, State};
+use super::offsets::{Committed, Partition};
+use super::table::Groups;
+use crate::cluster::epochs::cut_below;
+use crate::topic::names::log_name;
+use crate::wire::group::Caller;
+
+/// A commit does not wait longer for a partition's end.
+const END_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The logs and epochs that the cluster had when a member got its partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Horizon {
+    /// The id of the first log that did not exist yet.
+    next_log: GroupId,
+    /// That of the last restore, recovery or accepted loss.
+    epoch: i32,
+}
+
+impl Horizon {
+    pub(super) fn of(topology: &Topology) -> Self {
+        let cuts = topology.logs.values().filter_map(|it| it.restores.last());
+        Self {
+            next_log: topology.next_group,
+            epoch: cuts.map(|it| it.epoch).max().unwrap_or(0),
+        }
+    }
+
+    /// The offset from which a member may know other records than the log has. With `is_replaced`, the member has
+    /// read an earlier log of that name.
+    fn cut(self, log: &Log, is_replaced: bool) -> Option<u64> {
+        let is_loss = |it: &&RestorePoint| it.term > 0 || log.is_forced;
+        let restore = log.restores.first().filter(|it| !is_loss(it));
+        let start =
+            (is_replaced && log.record_epoch() > 0).then(|| restore.map_or(0, |it| it.offset));
+        let losses = log.restores.iter().filter(is_loss);
+        let later = losses.filter(|it| it.epoch > self.epoch);
+        later.map(|it| it.offset).chain(start).min()
+    }
+}
+
+impl Membership {
+    /// Gives the present horizon to the members that have just got their partitions.
+    pub(super) fn set_horizons(&mut self, present: Option<Horizon>) {
+        let consumers = self
+            .consumers
+            .iter_mut()
+            .flat_map(|it| it.members.values_mut());
+        let classic = (!self.members.is_empty()).then_some(&mut self.horizon);
+        for horizon in consumers.map(|it| &mut it.horizon).chain(classic) {
+            *horizon = horizon.or(present);
+        }
+    }
+
+    fn horizon_of(&self, caller: &Caller) -> Option<Horizon> {
+        match &self.consumers {
+            Some(group) => group.members.get(&caller.member)?.horizon,
+            None => self.members.get(&caller.member).and(self.horizon),
+        }
+    }
+
+    /// Makes a member give up its partitions, and fetch their offsets again.
+    fn reassign(&mut self, caller: &Caller, now: Instant) {
+        match &mut self.consumers {
+            Some(group) => group.revoke_all(&caller.member),
+            None if self.state == State::Stable && caller.generation == self.generation => {
+                self.rebalance(now);
+            }
+            None => {}
+        }
+    }
+}
+
+impl Coordinator {
+    /// Whether a member got a partition before its present log was created. `next_log` is that of its horizon.
+    fn holds_earlier_log(
+        &self,
+        (group, caller): (&Membership, &Caller),
+        (partition, log): (&Partition, GroupId),
+        next_log: GroupId,
+    ) -> bool {
+        let Some(member) = (group.consumers.as_ref()).and_then(|it| it.members.get(&caller.member))
+        else {
+            return log >= next_log;
+        };
+        // Such a member gains new topics without a new horizon, but knows each by the id of its first log.
+        let topic = self.cluster.client().log_id(&log_name(&partition.topic, 0));
+        let held = || member.owned().filter(|it| it.1 == partition.index);
+        let topology = self.cluster.topology();
+        match held().find(|it| Some(it.0) == topic) {
+            Some((topic, _)) => *topic < next_log && log >= next_log,
+            None => held().any(|it| topology.is_deleted(it.0)),
+        }
+    }
+
+    /// Moves the outdated offsets back, and counts them.
+    pub(super) fn rewind_outdated(
+        &self,
+        groups: &mut Groups,
+        caller: &Caller,
+        commits: &mut BTreeMap<Partition, Committed>,
+    ) -> usize {
+        let (topology, group) = (self.cluster.topology(), groups.by_name.get(&caller.group));
+        let member = group.and_then(|it| Some((it, it.membership.horizon_of(caller)?)));
+        let mut must_reassign = false;
+        let outdated = commits.iter_mut().filter_map(|(partition, it)| {
+            let log = topology
+                .logs
+                .get(&it.log)
+                .filter(|it| it.record_epoch() > 0)?;
+            if let Some(epoch) = it.leader_epoch.filter(|it| *it > 0) {
+                // A cut whose offset is not known yet applies to it later.
+                it.restore_epoch = it.restore_epoch.min(epoch);
+                return cut_below(log, epoch, it.offset).map(|cut| it.offset = cut);
+            }
+            let (group, horizon) = member?;
+            let sender = (&group.membership, caller);
+            let is_replaced = self.holds_earlier_log(sender, (partition, it.log), horizon.next_log);
+            let cut = horizon.cut(log, is_replaced)?.cast_signed();
+            // The group may have read beyond the cut since.
+            let stored = group
+                .offsets
+                .all()
+                .get(partition)
+                .filter(|old| old.log == it.log);
+            let stored = stored.map_or(0, |it| it.cut(&log.restores).unwrap_or(it.offset));
+            let read = Some(cut.max(stored)).filter(|read| *read < it.offset)?;
+            must_reassign = true;
+            match log.is_forced && !is_replaced {
+                true => it.restore_epoch = it.restore_epoch.min(horizon.epoch),
+                false => it.offset = read,
+            }
+            Some(())
+        });
+        let (count, now) = (outdated.count(), Instant::now());
+        if must_reassign {
+            groups.change_members(&caller.group, now, |it| it.reassign(caller, now));
+        }
+        (self.counters.outdated_commits).fetch_add(count as u64, Ordering::Relaxed);
+        count
+    }
+
+    /// Epoch 0 may mean none. But after a cut, an offset beyond the log's end shows that it is a real epoch.
+    pub(super) async fn rewind_beyond_end(&self, commits: &mut BTreeMap<Partition, Committed>) {
+        let (topology, client) = (&self.cluster.topology(), self.cluster.client());
+        let doubtful = commits.values_mut().filter(|it| it.leader_epoch == Some(0));
+        let checks = doubtful.filter_map(|it| {
+            let log = topology.logs.get(&it.log)?;
+            let cut = cut_below(log, 0, it.offset)?;
+            Some(async move {
+                let end = timeout(END_TIMEOUT, client.end_offset(&log.name)).await;
+                if matches!(end, Ok(Ok(end)) if end.cast_signed() < it.offset) {
+                    it.offset = cut;
+                    (self.counters.outdated_commits).fetch_add(1, Ordering::Relaxed);
+                }
+            })
+        });
+        join_all(checks).await;
+    }
+}

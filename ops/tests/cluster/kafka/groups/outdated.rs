@@ -1,0 +1,205 @@
+//! Where each kind of group resumes after each event that puts other records under a topic's name.
+
+use kafka_protocol::ResponseError as Code;
+use ringwood_testing::kafka::member::{Member, coordinates, join};
+use ringwood_testing::kafka::{fetch, records, text};
+use ringwood_testing::{Fleet, eventually};
+
+use crate::corruption::places;
+use crate::kafka::Brokers;
+use crate::rebuild::{SECTOR_SIZE, fill};
+use crate::unsure::is_marked_durable;
+
+/// The records that survive, the offset that the groups have reached, and the end once new records have come.
+const KEPT: i64 = 2;
+const READ: i64 = 4;
+const END: i64 = 6;
+
+/// Each event, and the offsets of the running and of the stopped groups after it.
+const EVENTS: [(&str, i64, Option<i64>); 6] = [
+    ("creation", 0, None),
+    ("restore", KEPT, None),
+    ("restore_as", 0, None),
+    ("archive", 0, None),
+    ("loss", KEPT, Some(KEPT)),
+    ("recovery", KEPT, Some(KEPT)),
+];
+
+struct Group {
+    member: Member,
+    topic: String,
+    /// `classic`, `consumer`, `manual` without a membership, or `stopped`.
+    kind: &'static str,
+}
+
+impl Group {
+    /// Gives up its partition, and gets it again.
+    fn join(&mut self) {
+        let it = &mut self.member;
+        match self.kind {
+            "classic" => _ = it.join_and_sync("all"),
+            "consumer" => eventually("the member has the partition", || {
+                let request = join("m").with_group_id(text(it.group));
+                let request = request.with_subscribed_topic_names(Some(vec![text(&self.topic)]));
+                let reply = it
+                    .raw
+                    .call(1, &request.with_member_epoch(it.generation.max(0)));
+                assert_eq!(reply.error_code, 0);
+                (it.id, it.generation) = (text("m"), reply.member_epoch);
+                reply
+                    .assignment
+                    .is_some_and(|it| !it.topic_partitions.is_empty())
+            }),
+            _ => {}
+        }
+    }
+
+    fn commit(&mut self, offset: i64) -> Result<(), Code> {
+        self.member.commit(8, &self.topic, offset)
+    }
+
+    fn offset(&mut self) -> Option<i64> {
+        let mut offsets = Vec::new();
+        eventually("the end of a recovered log is known", || {
+            offsets = self.member.offsets();
+            offsets != [format!("{}=-1", self.topic)]
+        });
+        offsets.pop()?.split_once('=')?.1.parse().ok()
+    }
+}
+
+fn produce(fleet: &Fleet, topic: &str, count: i64) {
+    fleet.feed(
+        &format!("topic produce {topic}"),
+        &"x\n".repeat(count as usize),
+    );
+}
+
+fn cause(event: &str, brokers: &mut Brokers, topics: &[String; 2]) {
+    let (fleet, list) = (&mut brokers.fleet, topics.join(" "));
+    if event == "recovery" {
+        // The log of groups stays intact, and so keeps its members.
+        fleet.change("log alter __kafka_groups --replicas 1");
+        fleet.running.clear();
+        fleet.run("recover n1 --confirm c");
+        return brokers.serve("n1");
+    } else if event == "loss" {
+        let dirs = ["n1", "n2"].map(|it| fleet.dir(it));
+        let journals = dirs.each_ref().map(|it| it.join("journal-0"));
+        let counts = journals.each_ref().map(|it| places(it, "flush").len());
+        (0..3).for_each(|_| _ = fleet.feed("append a", "lost\n"));
+        dirs.iter()
+            .for_each(|it| eventually("the journal is marked", || is_marked_durable(it)));
+        fleet.running.clear();
+        for (journal, count) in journals.iter().zip(counts) {
+            let lost = places(journal, "flush").into_iter().skip(count);
+            lost.for_each(|it| fill(journal, it, SECTOR_SIZE as usize));
+        }
+        fleet.serve("n2", "");
+        brokers.serve("n1");
+        return drop(brokers.fleet.run("log accept-loss --all"));
+    }
+    if event == "archive" {
+        let other = Fleet::start(1, "--logs a --shards 1");
+        other.set_archive(fleet.dir("archive").display());
+        other.run(&format!(
+            "topic create {list} -c remote.storage.enable=true -c local.retention.ms=2"
+        ));
+        topics.iter().for_each(|it| produce(&other, it, KEPT));
+        topics
+            .iter()
+            .for_each(|it| other.await_eviction(&format!("{it}-0")));
+    } else {
+        fleet.run("backup create ./backups");
+    }
+    fleet.run(&format!("topic delete {list} --yes"));
+    for topic in topics {
+        fleet.run(&match event {
+            "creation" => format!("topic create {topic}"),
+            "restore" => format!("backup restore-log ./backups {topic}"),
+            "restore_as" => format!("backup restore-log ./backups restore --as {topic}"),
+            _ => format!("backup restore-log ./archive {topic} --from-archive"),
+        });
+    }
+}
+
+#[test]
+fn every_kind_of_group_skips_nothing_after_every_event() {
+    let mut brokers = Brokers::start(2, "--kafka-initial-rebalance-delay 0");
+    brokers.fleet.kill("n2");
+    brokers.fleet.serve("n2", "");
+    brokers.fleet.change("node drain n2");
+    // The records of the first topic of each pair have epoch 0. The second has the name of a deleted one.
+    let pairs = EVENTS.map(|it| [it.0.to_owned(), format!("{}_again", it.0)]);
+    let reused = pairs.each_ref().map(|it| &*it[1]).join(" ");
+    brokers.fleet.run(&format!("topic create {reused}"));
+    brokers.fleet.run(&format!("topic delete {reused} --yes"));
+    brokers
+        .fleet
+        .run(&format!("topic create {}", pairs.concat().join(" ")));
+    let mut wrong = Vec::new();
+    for ((event, running, stopped), topics) in EVENTS.into_iter().zip(&pairs) {
+        let mut groups = Vec::new();
+        for topic in topics {
+            produce(&brokers.fleet, topic, KEPT);
+            let reply = brokers.connect("n1").call(12, &fetch(topic, &[0], 1 << 20));
+            let epoch = records(&reply.responses[0].partitions[0])[0].partition_leader_epoch;
+            for kind in ["classic", "consumer", "manual", "stopped"] {
+                // Without a membership, only an epoch above 0 shows that a commit is late.
+                for epoch in [epoch, -1]
+                    .into_iter()
+                    .filter(|it| kind != "manual" || *it > 0)
+                {
+                    let name = format!("{topic} {kind} {epoch}").leak();
+                    let (member, topic) = (
+                        Member::new(brokers.connect("n1"), name, None),
+                        topic.clone(),
+                    );
+                    let mut group = Group {
+                        member,
+                        topic,
+                        kind,
+                    };
+                    group.member.leader_epoch = epoch;
+                    group.join();
+                    group
+                        .commit(if kind == "stopped" { READ } else { 1 })
+                        .unwrap();
+                    groups.push(group);
+                }
+            }
+        }
+        cause(event, &mut brokers, topics);
+        topics
+            .iter()
+            .for_each(|it| produce(&brokers.fleet, it, END));
+        eventually("it coordinates", || {
+            coordinates(&mut brokers.connect("n1"), "g")
+        });
+        for mut group in groups {
+            group.member.raw = brokers.connect("n1");
+            let is_running = group.kind != "stopped";
+            // A program may commit each record of its last batch.
+            let mut late = (READ - 1..=READ).filter(|_| is_running);
+            let result = late.try_for_each(|it| group.commit(it));
+            let (name, found) = (group.member.group, group.offset());
+            if let Err(code) = result {
+                // A loss in the log of groups removes all members.
+                assert_eq!(
+                    (event, code, found),
+                    ("loss", Code::UnknownMemberId, Some(1)),
+                    "{name}"
+                );
+            } else if found != is_running.then_some(running).or(stopped) {
+                wrong.push(format!("{name} is at {found:?}"));
+            } else if is_running && group.member.leader_epoch <= 0 {
+                let is_told = group.member.heartbeat() == Err(Code::RebalanceInProgress);
+                assert_eq!(is_told, group.kind == "classic", "{name}");
+                group.join();
+                group.commit(END).unwrap();
+                assert_eq!(group.offset(), Some(END), "{name}");
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
