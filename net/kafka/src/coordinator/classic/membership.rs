@@ -13,6 +13,7 @@ use super::member::{Joined, Member, Profile, Reply, Synced, answered};
 use super::rebalance::Timer;
 use crate::coordinator::consumer::Consumers;
 use crate::coordinator::offsets::Partition;
+use crate::coordinator::outdated::Horizon;
 use crate::wire::Code;
 use crate::wire::consumer::{decode_assignment, subscription};
 use crate::wire::group::{Caller, Identity, SyncRequest, subscribed_topics};
@@ -50,6 +51,8 @@ pub(crate) struct Membership {
     /// The ids that were handed out but have not joined yet, and when they expire.
     pub(crate) pending: BTreeMap<String, Instant>,
     pub(crate) timer: Option<Timer>,
+    /// That of the last assignment.
+    pub(crate) horizon: Option<Horizon>,
     /// An answer depends on a change that the next coordinator must know.
     pub(crate) needs_saving: bool,
     /// Set if the group has the `consumer` protocol. It then has all members, and `state` only says
@@ -282,6 +285,7 @@ impl Membership {
             self.protocol_type = join.protocol_type;
         }
         let mut member = Box::new(Member::new(join.profile));
+        member.is_new = true;
         let reply = member.joining.wait();
         self.members.insert(join.member, member);
         self.rebalance_for_new_member(initial_delay, now);
@@ -364,6 +368,7 @@ impl Membership {
     pub(crate) fn answer_join(&mut self, id: &str, joined: Joined) {
         let member = self.member(id);
         member.joining.answer(Ok(joined));
+        member.is_new = false;
         member.renew_session();
     }
 
