@@ -56,6 +56,21 @@ pub fn era_of(revision: u64) -> u64 {
     revision >> ERA_SHIFT
 }
 
+/// Each of 256 nodes starts an era at its own multiple of this many revisions. Half of the era is left above them.
+const RECOVERY_DISTANCE: u64 = 1 << 23;
+
+/// The first revision after a recovery on the member with this position.
+pub(crate) fn first_revision(era: u64, position: usize) -> u64 {
+    (era << ERA_SHIFT) + position as u64 % 256 * RECOVERY_DISTANCE
+}
+
+/// Whether two revisions come from recoveries on different nodes, which share an era but not a history. No node or
+/// client lags by millions of revisions.
+#[must_use]
+pub fn are_rivals(one: u64, other: u64) -> bool {
+    era_of(one) > 0 && era_of(one) == era_of(other) && one.abs_diff(other) > RECOVERY_DISTANCE / 2
+}
+
 /// Whether two values of [`Topology::identity`] are known to belong to different clusters.
 #[must_use]
 pub fn are_foreign(one: u64, other: u64) -> bool {

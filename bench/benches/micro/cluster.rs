@@ -289,6 +289,7 @@ impl Cluster {
                 | Request::Imported(_)
                 | Request::Redial(..)
                 | Request::Refused(..)
+                | Request::SetAside
                 | Request::Exclude(_) => panic!("unexpected request of appends: {request:?}"),
             }
         }

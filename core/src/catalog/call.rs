@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{Resource, Right};
 use super::request::{Guard, Stale};
-use super::{Change, Plan, Refusal};
+use super::{Change, Lineage, Plan, Refusal};
 use crate::archive::Import;
 use crate::lease;
 use crate::topology::Level;
@@ -116,7 +116,13 @@ pub enum Local {
     Snapshot,
     /// `Option<u64>`: the node's revision if it has a catalog. If it is behind, it fetches a snapshot
     /// from `address`.
-    Compare { revision: u64, address: String },
+    Compare {
+        revision: u64,
+        address: String,
+        /// A history to which the node may have to give way. Release 0.1.5 ignores it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        lineage: Option<Box<Lineage>>,
+    },
     /// `()`, once the node's shards have applied this revision.
     AwaitRevision(u64),
     /// `()`, once the node has a catalog.

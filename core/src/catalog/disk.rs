@@ -15,13 +15,21 @@ pub struct Disk {
     pub available: u64,
     /// Its size in bytes.
     pub size: u64,
+    /// The bytes that deleting the node's set-aside data would free.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "crate::topology::is_default")]
+    pub set_aside: u64,
 }
 
 impl Disk {
     #[doc(hidden)]
     #[must_use]
     pub fn new(available: u64, size: u64) -> Self {
-        Self { available, size }
+        Self {
+            available,
+            size,
+            set_aside: 0,
+        }
     }
 
     /// Whether less than a tenth of it, or less than 128 MiB, is free.

@@ -51,6 +51,8 @@ pub enum FollowError {
     ShutOut,
     /// The cluster was recovered from a state that lacks changes that this node has applied.
     RecoveredFromOlder,
+    /// This node follows one of two recoveries, and the other continues.
+    OtherRecovery,
     /// An entry or a snapshot is invalid, or from a newer release. Skipping it could make nodes differ.
     Unreadable,
 }
@@ -61,7 +63,8 @@ impl fmt::Display for FollowError {
             Self::OtherFounding => "this node was initialised with other logs or shards, or for an earlier cluster of this name; initialise it again",
             Self::Rewound => "the catalog has lost changes that this node has applied; stop this node and run 'ringwood recover' on it, with --keep for all other nodes",
             Self::ShutOut => "the cluster was recovered without this node, whose data is left as it is; to use the machine again, run 'ringwood init --join' on an empty directory",
-            Self::RecoveredFromOlder => "the cluster was recovered from a node with an older catalog than this one; restore the copies of the directories, and run 'ringwood recover' on this node instead",
+            Self::RecoveredFromOlder => "the cluster was recovered from a node with an older catalog than this one; keep this directory, and see \"Undo a recovery\" in the troubleshooting guide",
+            Self::OtherRecovery => "'ringwood recover' has run twice, and the other recovery continues; keep this directory, and see \"Two recoveries\" in the troubleshooting guide",
             Self::Unreadable => "the catalog has an entry that this release cannot read, so this node applies no later change; upgrade this node, or, if all nodes report this, see 'ringwood recover --help'",
         })
     }
@@ -245,13 +248,7 @@ impl Follower {
         if other.topology.level > Level::LATEST {
             return Err(FollowError::Unreadable);
         }
-        if other.era() > own.era() && !other.members.contains_key(&me) {
-            return Err(FollowError::ShutOut);
-        }
-        // Taking it would delete the replicas that the recovered node had not heard of.
-        if other.era() > own.era() && other.recovered_from < own.topology.revision {
-            return Err(FollowError::RecoveredFromOlder);
-        }
+        own.check_lineage(me, &other.any_lineage())?;
         let is_rival = other.era() == own.era()
             && (own.recovered_by.zip(other.recovered_by)).is_some_and(|(own, other)| own != other);
         let is_newer = !is_rival

@@ -21,6 +21,7 @@ mod follower;
 mod heal;
 mod health;
 mod kept;
+mod lineage;
 mod moves;
 mod names;
 mod place;
@@ -51,10 +52,10 @@ pub use self::expiry::{Expiries, Expiry};
 pub use self::follower::{Applied, FollowError, Follower};
 pub use self::heal::Healer;
 pub use self::health::Health;
+use self::lineage::Fork;
+pub use self::lineage::Lineage;
 use self::moves::{Move, Running};
 pub use self::racks::Racks;
-#[doc(hidden)]
-pub use self::recover::Lineage;
 pub use self::recover::Recovery;
 use self::request::Decisions;
 pub use self::restore::Spread;
@@ -66,7 +67,7 @@ use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease::Leases;
 pub use crate::limits::NODE_COUNT_MAX;
 pub use crate::topology::era_of;
-use crate::topology::{CATALOG, CATALOG_NAME, ERA_SHIFT, Level, Log, Topology, is_default};
+use crate::topology::{CATALOG, CATALOG_NAME, ERA_SHIFT, Level, Log, Node, Topology, is_default};
 
 /// Operations kept for `member history`.
 const HISTORY_COUNT_MAX: usize = 1024;
@@ -104,6 +105,11 @@ pub struct Catalog {
     /// When the latest recovery first started (the maximum until then), and on which node. Release 0.1.4 drops it.
     #[serde(default, skip_serializing_if = "is_default")]
     recovered_by: Option<(u64, NodeId)>,
+    /// The recoveries before the latest. Release 0.1.5 drops this and the next.
+    #[serde(default, skip_serializing_if = "is_default")]
+    earlier_forks: Vec<Fork>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    former_nodes: BTreeMap<NodeId, Arc<Node>>,
     /// `offset` is unknown, because a recovery made this state offline.
     is_detached: bool,
     leases: Leases,
@@ -165,6 +171,8 @@ impl Catalog {
             suspended_move_rate: None,
             recovered_from: 0,
             recovered_by: None,
+            earlier_forks: Vec::new(),
+            former_nodes: BTreeMap::new(),
             is_detached: false,
             leases: Leases::default(),
             results: VecDeque::new(),

@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::request::Decisions;
 use super::{Catalog, Check, OperationState, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
-use crate::topology::{CATALOG, ERA_SHIFT, Level, Retention, main_name};
+use crate::topology::{CATALOG, Level, Retention, first_revision, main_name};
 
 /// Group numbers that are skipped, because the lost nodes may have given them to logs.
 pub(super) const GROUP_GAP: u32 = 1 << 20;
@@ -27,32 +25,7 @@ pub struct Recovery {
     pub lost: Vec<String>,
 }
 
-/// Which recovery a state comes from. Two recoveries of one cluster have the same era, but different histories.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lineage {
-    era: u64,
-    recovered_by: (u64, NodeId),
-}
-
-impl Lineage {
-    /// Whether a node must stop because a peer follows another recovery. The recovery that started first continues.
-    #[must_use]
-    pub fn yields_to(self, peer: Self) -> bool {
-        self.era == peer.era && self.recovered_by > peer.recovered_by
-    }
-}
-
 impl Catalog {
-    /// `None` unless the cluster was recovered.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn lineage(&self) -> Option<Lineage> {
-        Some(Lineage {
-            era: self.era(),
-            recovered_by: self.recovered_by?,
-        })
-    }
-
     /// Starts a new era in which only `me` and the nodes named in `keep` are members.
     pub fn recover(
         &mut self,
@@ -78,9 +51,13 @@ impl Catalog {
         }
         self.enable();
         self.store_wanted_counts();
-        self.recovered_from = self.topology.revision;
+        self.earlier_forks = self.forks();
+        // A recovery that has not started has made no change that another node could lack.
+        if !self.is_detached {
+            self.recovered_from = self.topology.revision;
+        }
         self.recovered_by = Some((u64::MAX, me));
-        self.topology.revision = (self.era() + 1) << ERA_SHIFT;
+        self.topology.revision = first_revision(self.era() + 1, self.members.range(..me).count());
         self.spare_objects(self.topology.next_group, GROUP_GAP);
         self.topology.next_group.0 = self.topology.next_group.0.saturating_add(GROUP_GAP);
         self.topology.level = self.topology.level.max(Level::V1);
@@ -115,6 +92,8 @@ impl Catalog {
             .map(|node| self.topology.name_of(*node).to_owned())
             .collect();
         recovery.removed.sort_unstable();
+        let nodes = self.topology.nodes.clone().into_iter();
+        (self.former_nodes).extend(nodes.filter(|(id, _)| removed.contains(id)));
         self.unregister(&removed);
         self.record(time, format!("recover from {}", self.names(&kept)));
         self.advance_moves(time);
@@ -172,6 +151,16 @@ impl Catalog {
         } else if let Some(it) = self.moves.get_mut(&group) {
             it.quorum = quorum;
         }
+    }
+
+    /// Whether these nodes can run this catalog without `me`, and so apply its limits before a recovery reaches them.
+    #[must_use]
+    pub fn has_quorum_without(&self, me: NodeId, names: &[String]) -> bool {
+        let is_named = |node: &&NodeId| {
+            **node != me && names.iter().any(|it| self.find_node(it) == Ok(**node))
+        };
+        let log = self.topology.logs.get(&CATALOG);
+        log.is_some_and(|it| 2 * it.voters.iter().filter(is_named).count() > it.voters.len())
     }
 
     /// Turns off a log's retention and compaction in a recovered state, which may lack such a change.

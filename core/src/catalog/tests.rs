@@ -2,6 +2,7 @@ mod archive;
 mod assignments;
 mod epochs;
 mod healing;
+mod lineage;
 mod placement;
 mod rule;
 mod topics;
@@ -353,28 +354,6 @@ fn recovery_keeps_what_it_can_and_shuts_the_others_out() {
         LogOptions::default(),
     ));
     assert_eq!(install(&cluster, 4), Err(FollowError::RecoveredFromOlder));
-}
-
-#[test]
-fn of_two_recoveries_the_one_that_started_first_continues() {
-    let cluster = Cluster::new(5, 1);
-    let [mut one, mut two] = [(1, 2), (2, 1)].map(|(me, kept)| {
-        let mut state = cluster.state().clone();
-        (state.recover(UnixSeconds(2), NodeId(me), &names("n", [kept]))).unwrap();
-        assert_eq!(era_of(state.settings_revision()), 1);
-        Follower::new(state)
-    });
-    let stops = |one: &Follower, two: &Follower| {
-        let [one, two] = [one, two].map(|it| it.catalog().lineage().unwrap());
-        [one.yields_to(two), two.yields_to(one)]
-    };
-    assert_eq!(stops(&one, &two), [false, true]);
-    two.attach(99, UnixSeconds(3));
-    assert_eq!(stops(&one, &two), [true, false]);
-    one.attach(9, UnixSeconds(4));
-    assert_eq!(stops(&one, &two), [true, false]);
-    assert_eq!(stops(&one, &one), [false; 2]);
-    assert_eq!(one.install(NodeId(1), two.catalog().clone()), Ok(false));
 }
 
 #[test]

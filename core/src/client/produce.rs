@@ -108,6 +108,8 @@ pub(super) struct Producer {
     claim: Claim,
     /// End at the first append that is not committed, so that the log holds a prefix of the input.
     pub(super) stops_on_failure: bool,
+    /// The cluster was recovered since the last acknowledgement, so a gap means that acknowledged records are gone.
+    pub(super) may_have_lost: bool,
     /// Cause of the first append that was not committed.
     first_failure: Option<Reason>,
 }
@@ -134,6 +136,7 @@ impl Producer {
             last_reason: Reason::NotLeader,
             claim: Claim::new(identity.is_named),
             stops_on_failure: false,
+            may_have_lost: false,
             first_failure: None,
         }
     }

@@ -16,6 +16,7 @@ use crate::frame::header::ClusterTag;
 use crate::frame::message::{Body, Message as Wire};
 use crate::frame::{Frame, v2};
 use crate::id::{ConnectionId, Nanos, NodeId, RequestId, Term};
+use crate::topology::era_of;
 
 impl Client {
     pub(super) fn on_frame(
@@ -115,8 +116,11 @@ impl Client {
         welcome: Welcome,
         effects: &mut Effects,
     ) -> Result<(), LinkFault> {
+        let era = era_of(self.session.revision());
         let is_new = self.session.on_welcome(now, connection, welcome);
+        let is_recovered = era_of(self.session.revision()) > era;
         for (group, log) in &mut self.logs {
+            log.producer.may_have_lost |= is_recovered;
             log.shard = self.session.shard_of(*group);
         }
         while let Some((outdated, fault)) = self.session.take_outdated() {

@@ -88,6 +88,8 @@ pub enum Request {
     Refused(NodeId, String),
     /// This node has lost its history, and the shard has stopped serving. Stop the node permanently.
     Exclude(String),
+    /// An accepted loss is about to cut a replica. Keep a copy of the node's state.
+    SetAside,
     /// The readings of the peers' clocks, about once a second.
     Clocks(Box<Clocks>),
     /// This node has gained (true) or lost the leadership of a log. Only the latest change is kept.

@@ -19,8 +19,6 @@ pub enum Name {
     Segment(Segment),
     /// Its map.
     Map(Segment),
-    /// Its corrupt file, which is kept while the segment lacks blocks that no replica has.
-    Lost(Segment),
 }
 
 /// The result of a read.

@@ -251,8 +251,7 @@ impl SharedFiles {
         Ok(segments)
     }
 
-    /// A segment stops needing a span only on evidence: a lost map or a missing directory is none, and neither
-    /// is a rebuild that has not found all blocks.
+    /// A segment stops needing a span only on evidence: a lost map or a missing directory is none.
     fn need<D: ReadDisk>(
         &self,
         disk: &D,
@@ -265,7 +264,7 @@ impl SharedFiles {
         }
         let (list, _) = self.resolve(disk, segment)?;
         Ok(match list.spans.into_iter().find(|it| it.file == file) {
-            None if file < list.next_file && disk.size(Name::Lost(segment))?.is_none() => Need::No,
+            None if file < list.next_file => Need::No,
             Some(span) if disk.size(Name::Segment(segment))?.is_some() => Need::Yes(span),
             _ => Need::Unknown,
         })

@@ -308,7 +308,7 @@ impl Node {
                 Request::Report(report) => self.reports.push(report),
                 Request::Clocks(clocks) => self.clocks = Some(*clocks),
                 // Tests read the roles from the replicas.
-                Request::Leadership(..) => {}
+                Request::Leadership(..) | Request::SetAside => {}
                 Request::Imported(_)
                 | Request::Redial(..)
                 | Request::Refused(..)

@@ -6,7 +6,7 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ringwood_core::catalog::Catalog;
 use rustix::fs::{FallocateFlags, fallocate};
@@ -14,6 +14,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use super::restore::replace_durably;
 use super::shards::FORMAT_CATALOG;
 use super::{ConfigError, Founding, keep_owner};
+use crate::disk::{Directory, DiskError};
 
 /// The two files.
 pub const CATALOG_FILES: [&str; 2] = ["catalog", "catalog.copy"];
@@ -87,6 +88,13 @@ fn headroom(size: usize) -> usize {
 
 pub(crate) fn exclude(dir: &Path, reason: &str) -> io::Result<()> {
     replace_durably(dir, EXCLUDED_FILE, reason.as_bytes())
+}
+
+/// Keeps the node's state before a recovery changes it. No shard may run meanwhile.
+pub(crate) fn set_aside(root: &Directory) -> Result<PathBuf, DiskError> {
+    let why = "this state was set aside, and shares files with its node; to use it, copy it with 'cp -a', \
+               and delete the file 'excluded' in the copy";
+    root.set_aside_node((EXCLUDED_FILE, why))
 }
 
 pub(crate) fn check_not_excluded(dir: &Path) -> Result<(), ConfigError> {

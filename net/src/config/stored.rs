@@ -114,7 +114,8 @@ impl Founding {
 
 impl Addresses {
     pub(crate) fn of(&self, catalog: &Catalog, node: NodeId) -> Option<String> {
-        let announced = &catalog.topology().nodes.get(&node)?.address;
+        let member = catalog.topology().nodes.get(&node);
+        let announced = &member.or(catalog.former_nodes().get(&node))?.address;
         let file = self
             .file
             .get(&node)

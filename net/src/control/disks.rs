@@ -1,6 +1,7 @@
 //! The nodes' free space, certificate expiry and obstacles. They are asked for on demand, and kept for a short time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -120,7 +121,10 @@ impl Control {
     }
 
     pub(super) fn own_disk(&self) -> Option<Disk> {
-        disk_space(&self.setup.dir).map(|(available, size)| Disk::new(available, size))
+        let (available, size) = disk_space(&self.setup.dir)?;
+        let mut disk = Disk::new(available, size);
+        disk.set_aside = self.shared.set_aside_size.load(Ordering::Relaxed);
+        Some(disk)
     }
 
     pub(super) async fn own_obstacles(&self, caller: Caller) -> BTreeSet<Obstacle> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringwood_core::catalog::access::REMOVED;
 use ringwood_core::catalog::call::{Local, Request};
-use ringwood_core::catalog::{Applied, Catalog, FollowError, era_of};
+use ringwood_core::catalog::{Applied, Catalog, FollowError, Lineage, era_of};
 use ringwood_core::client::Isolation;
 use ringwood_core::id::NodeId;
 use ringwood_core::topology::CATALOG_NAME;
@@ -21,7 +21,7 @@ use crate::failure::NodeFailure;
 
 /// How often a node compares with others while it cannot read the log.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
-/// The same while it can. This finds a recovery that happened on the other side of a partition.
+/// The same while it can.
 const COMPARE_INTERVAL_IDLE: Duration = Duration::from_secs(30);
 const COMPARED_COUNT: usize = 4;
 /// The log is the authority. Another node's state is taken only after this long without it.
@@ -35,7 +35,7 @@ impl Control {
                 () = self.moved.notified() => {}
                 result = self.read_log() => match result {
                     Ok(()) => sleep(RETRY_PAUSE).await,
-                    Err(error) => self.on_follow_error(error).await,
+                    Err(error) => self.on_follow_error(error, None),
                 },
             }
         }
@@ -48,7 +48,7 @@ impl Control {
             let Ok(end) = client.end_offset(CATALOG_NAME).await else {
                 return Ok(());
             };
-            self.check_lineage(self.all_nodes()).await;
+            self.check_for_rivals().await;
             self.follower.borrow_mut().attach(end, clock::date());
             self.notify();
         }
@@ -113,16 +113,17 @@ impl Control {
         self.waiters.take();
     }
 
-    async fn on_follow_error(&self, error: FollowError) {
+    /// `peer` is the lineage of the state that could not be taken.
+    fn on_follow_error(&self, error: FollowError, peer: Option<Lineage>) {
         self.is_following.set(false);
         if self.stuck.replace(Some(error)) != Some(error) {
             self.setup.notices.report(error.to_string());
         }
         if matches!(
             error,
-            FollowError::ShutOut | FollowError::RecoveredFromOlder
+            FollowError::ShutOut | FollowError::RecoveredFromOlder | FollowError::OtherRecovery
         ) {
-            self.exclude(error.to_string()).await;
+            self.give_way(error, peer);
         }
     }
 
@@ -205,6 +206,10 @@ impl Control {
     }
 
     pub(super) fn comparison(&self) -> Local {
+        self.comparison_with(None)
+    }
+
+    pub(super) fn comparison_with(&self, lineage: Option<Lineage>) -> Local {
         let address = self
             .published()
             .nodes
@@ -213,6 +218,7 @@ impl Control {
         Local::Compare {
             revision: self.revision(),
             address,
+            lineage: lineage.map(Box::new),
         }
     }
 
@@ -249,6 +255,7 @@ impl Control {
         let Ok(Ok(Ok(catalog))) = timeout(5 * TIMEOUT, fetch).await else {
             return;
         };
+        let lineage = catalog.lineage();
         let installed = self.follower.borrow_mut().install(self.me(), catalog);
         match installed {
             Ok(true) => {
@@ -259,7 +266,7 @@ impl Control {
             }
             // The handshakes report which of the two nodes is misconfigured.
             Ok(false) | Err(FollowError::OtherFounding) => {}
-            Err(error) => self.on_follow_error(error).await,
+            Err(error) => self.on_follow_error(error, lineage),
         }
     }
 }

@@ -6,7 +6,8 @@
 //! | file | job |
 //! | --- | --- |
 //! | `follow` | applies the log, and compares with other nodes when there is no leader |
-//! | `lineage` | stops this node if its peers follow another recovery |
+//! | `lineage` | stops this node if another history of the cluster continues |
+//! | `set_aside` | keeps the node's state before a recovery or an accepted loss |
 //! | `publish` | stores each new topology, passes it to the shards, and reports their progress |
 //! | `access` | passes users and rights to the ports, and fetches revocations that peers announce |
 //! | `propose` | commits an entry and waits for its result |
@@ -31,6 +32,7 @@ mod lineage;
 mod propose;
 mod publish;
 mod requests;
+mod set_aside;
 mod sizes;
 mod survey;
 mod writes;
@@ -119,6 +121,8 @@ pub(crate) struct Shared {
     settings_revision: AtomicU64,
     /// See [`LAST_BACKUP_LEASE`].
     pub(crate) last_backup: AtomicU64,
+    /// The bytes that deleting the set-aside data would free.
+    pub(crate) set_aside_size: AtomicU64,
     pub(crate) compaction: Mutex<Compaction>,
     /// Why the thread has stopped the node.
     pub(crate) exclusion: OnceLock<String>,
@@ -141,6 +145,8 @@ struct Control {
     /// After a recovery, the revision that records the position in the log; otherwise 0.
     first_usable_revision: u64,
     archive: archive::State,
+    lineage: lineage::State,
+    set_aside: set_aside::State,
     client: OnceCell<Client>,
     /// Leads to the thread of tiered storage, once that runs.
     cold_reads: OnceCell<mpsc::UnboundedSender<(ShardId, ColdRead)>>,
@@ -212,6 +218,7 @@ impl ControlThread {
             is_cleaning_paused: AtomicBool::new(false),
             settings_revision: AtomicU64::new(u64::MAX),
             last_backup: last_backup(&catalog).into(),
+            set_aside_size: AtomicU64::new(0),
             compaction: Mutex::default(),
             exclusion: OnceLock::new(),
         });
@@ -259,6 +266,8 @@ impl Control {
             shared,
             client: OnceCell::new(),
             archive: <_>::default(),
+            lineage: <_>::default(),
+            set_aside: <_>::default(),
             cold_reads: OnceCell::new(),
             changed: watch::Sender::default(),
             handovers: watch::Sender::default(),
@@ -301,6 +310,14 @@ impl Control {
                 }
                 ShardEvent::Excluded(reason) => {
                     self.exclude(reason).await;
+                    continue;
+                }
+                ShardEvent::Refused(peer) => {
+                    self.on_refused(peer);
+                    continue;
+                }
+                ShardEvent::SetAside => {
+                    self.set_aside_for_loss().await;
                     continue;
                 }
                 ShardEvent::AskElections(nodes, reply) => {
@@ -349,7 +366,6 @@ impl Control {
             tokio::join!(
                 self.follow(),
                 self.compare(),
-                self.watch_lineage(),
                 self.ask_for_time(),
                 self.fetch_revocations(),
                 self.report(),
@@ -365,6 +381,8 @@ impl Control {
             self.confirm_settings(),
             self.publish(),
             self.warn_of_settings(),
+            self.watch_lineage(),
+            self.measure_set_aside(),
             use_log
         );
     }

@@ -78,6 +78,7 @@ impl Control {
             self.shared.racks.send_replace(catalog.racks());
             *crate::threading::lock(&self.shared.rack_risks) = catalog.rack_risks().into();
             let topology = Arc::new(self.setup.addresses.apply(&catalog));
+            let era = catalog.era();
             let is_first = !self.published().logs.contains_key(&CATALOG);
             let store = move |dir: &Path, shards: &Shards| {
                 catalog_file::write(dir, &catalog).map_err(|it| it.to_string())?;
@@ -90,7 +91,11 @@ impl Control {
                 Ok(topology)
             };
             (self.storing_since).update(|it| it.or(Some(Instant::now())));
-            match self.on_disk(store).await {
+            let stored = match self.set_aside_for(era).await {
+                Ok(_pause) => self.on_disk(store).await,
+                Err(error) => Err(error),
+            };
+            match stored {
                 Ok(topology) => {
                     self.shared.published.send_replace(Arc::clone(&topology));
                     if topology.revision >= self.shared.latest.borrow().revision {

@@ -305,7 +305,12 @@ impl Control {
                 }
                 return Ok(encode(&*self.catalog()));
             }
-            Local::Compare { revision, address } => {
+            Local::Compare {
+                revision,
+                address,
+                lineage,
+            } => {
+                lineage.into_iter().for_each(|it| self.on_lineage(*it));
                 let control = Rc::clone(self);
                 spawn_local(async move { control.pull_if_behind(revision, &address).await });
                 return Ok(encode(

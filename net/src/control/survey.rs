@@ -45,6 +45,15 @@ async fn ask(
         Local::FindObject(..) => SEARCH_TIMEOUT,
         _ => TIMEOUT,
     };
+    // A lineage can stop a node, and a former member's place may have gone to a founder of another cluster.
+    let needs_identity = matches!(
+        request,
+        Local::Compare {
+            lineage: Some(_),
+            ..
+        }
+    );
+    let is_foreign = |theirs| are_foreign(identity, theirs) || needs_identity && theirs != identity;
     let open = |address: String| {
         let tls = tls.clone();
         async move { (Channel::open(&address, cluster, tls).await, address) }
@@ -54,7 +63,7 @@ async fn ask(
         let mut failure = io::Error::other("another node answers there");
         while let Some(attempt) = attempts.join_next().await {
             match attempt? {
-                (Ok(channel), _) if are_foreign(identity, channel.identity) => {
+                (Ok(channel), _) if is_foreign(channel.identity) => {
                     failure = io::Error::other(ForeignNode);
                 }
                 (Err(_), _) if failure.get_ref().is_some_and(|it| it.is::<ForeignNode>()) => {}

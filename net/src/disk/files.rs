@@ -601,9 +601,18 @@ fn start_rebuilder(
                 result: directory.mend_segment(group, number, position, &buffer),
             },
             RebuildStep::Replace { write, keeps_old } => {
+                let mut entry = None;
                 let result = (packs.unpack(&directory, (group, number)))
+                    .and_then(|()| {
+                        if keeps_old {
+                            let spans = shared.load(&directory.shared(), (group, number))?;
+                            entry = Some(directory.set_aside_segment((group, number), &spans)?);
+                        }
+                        Ok(())
+                    })
                     .and_then(|()| shared.detach(&mut directory.shared(), (group, number)))
-                    .and_then(|()| directory.replace_segment(group, number, keeps_old));
+                    .and_then(|()| directory.replace_segment(group, number, false));
+                entry.iter().for_each(|it| disk::mark_set_aside(it));
                 RebuildDone {
                     write: Some(write),
                     replaced: result.is_ok().then_some((group, number)),

@@ -14,6 +14,7 @@
 //!               shared/<12 digits>.journal   a former journal file with blocks of many logs
 //!               shared/<12 digits>.table     whose blocks those are
 //!               packs/pack-<12 digits>       small segment writes of many logs
+//!               set-aside/                   what recoveries and incomplete repairs have replaced
 //! ```
 //!
 //! Opening a missing journal or segment is an error, so a wiped or swapped disk is never taken for
@@ -31,6 +32,7 @@ pub(super) mod overlay;
 pub(crate) mod owner;
 pub(super) mod read_retry;
 mod segments;
+pub(crate) mod set_aside;
 mod split_read;
 mod sweep;
 
@@ -63,6 +65,8 @@ pub use overlay::packs::{PACKS_DIRECTORY, PackIndex, Packed, Packs};
 #[doc(hidden)]
 pub use overlay::shared::{SHARED_DIRECTORY, SharedReader, SharedWriter, shared_path};
 pub use segments::{log_name, segment_name};
+#[doc(hidden)]
+pub use set_aside::{SET_ASIDE_DIRECTORY, mark_set_aside, set_aside_segments};
 
 /// How files are opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -22,14 +22,11 @@ pub(super) const MAP_SUFFIX: &str = ".map";
 /// Suffix of a map that is being replaced.
 const NEW_MAP: &str = ".map.new";
 
-/// Suffix of a corrupt segment that is kept because it may hold the only copy of some records.
-pub(super) const LOST: &str = ".lost";
-
-/// Suffix of that segment's journal file, if it is linked.
-const LOST_LINK: &str = ".lost.journal";
+/// Suffix of a corrupt segment that a release up to 0.1.5 has kept.
+const LOST: &str = ".lost";
 
 impl Directory {
-    /// Deletes the segments of `group` below a number, with their maps, `.lost` and journal files.
+    /// Deletes the segments of `group` below a number, with their maps and journal files.
     ///
     /// # Errors
     /// `Io`.
@@ -41,7 +38,7 @@ impl Directory {
             opened => opened?,
         };
         let mut is_changed = false;
-        for suffix in [LOST_LINK, LOST, LINK_SUFFIX, "", NEW_MAP, MAP_SUFFIX] {
+        for suffix in [LINK_SUFFIX, "", NEW_MAP, MAP_SUFFIX] {
             let numbers: Vec<u32> = numbers(&log, &path, "segment-", suffix)?;
             for number in numbers.into_iter().filter(|number| *number < below) {
                 self.unlink(&relative_path(group, number, suffix))?;
@@ -112,7 +109,7 @@ impl Directory {
     }
 
     /// Syncs the replacement file and atomically renames it over the segment. With `keeps_old`, the
-    /// old file is kept as `.lost` unless one exists; otherwise any `.lost` file is deleted.
+    /// old file is set aside.
     ///
     /// # Errors
     /// `Io`.
@@ -123,14 +120,8 @@ impl Directory {
         keeps_old: bool,
     ) -> Result<(), DiskError> {
         let log = self.child(&log_name(group))?;
-        let lost = format!("{}{LOST}", segment_name(number));
         if keeps_old {
-            let name = segment_name(number);
-            match rustix::fs::linkat(&log.fd, name, &log.fd, &lost, AtFlags::empty()) {
-                // The segment is missing, or an earlier version is already kept.
-                Ok(()) | Err(Errno::NOENT | Errno::EXIST) => {}
-                Err(errno) => return Err(DiskError::io("linking", &log.path.join(lost))(errno)),
-            }
+            self.set_aside_segment((group, number), &[])?;
         }
         let name = replacement_name(group, number);
         let path = self.path.join(&name);
@@ -145,15 +136,8 @@ impl Directory {
             path: log.path.clone(),
             error: IoError::Device,
         })?;
-        // On failure, these files are deleted later with the segment.
-        let [link, lost_link] = [LINK_SUFFIX, LOST_LINK].map(|it| segment_name(number) + it);
-        if keeps_old {
-            let _ = rustix::fs::renameat(&log.fd, link, &log.fd, lost_link);
-        } else {
-            [lost, link, lost_link]
-                .iter()
-                .for_each(|name| _ = log.unlink(name));
-        }
+        // On failure, it is deleted later with the segment.
+        let _ = log.unlink(&(segment_name(number) + LINK_SUFFIX));
         Ok(())
     }
 
@@ -173,7 +157,7 @@ impl Directory {
         }
     }
 
-    /// Deletes the replacement files left by an earlier process.
+    /// Deletes the replacement files left by an earlier process, and sets its `.lost` files aside.
     ///
     /// # Errors
     /// `Io`.
@@ -183,6 +167,10 @@ impl Directory {
             let log = open_directory(&path)?;
             for number in numbers(&log, &path, "segment-", REPLACEMENT)? {
                 self.discard_mended(group, number)?;
+            }
+            for number in numbers(&log, &path, "segment-", LOST)? {
+                // A node must start on a full disk. The file then stays where it is.
+                let _ = self.set_aside_lost((group, number));
             }
         }
         Ok(())
@@ -275,27 +263,25 @@ mod tests {
     const GROUP: GroupId = GroupId(1);
 
     #[test]
-    fn the_first_corrupt_file_is_kept_until_the_segment_is_complete() {
+    fn replaced_files_outlive_their_segment() {
         let dir = tempfile::tempdir().expect("a directory");
         let access = Access::BufferedForDevelopmentOnly;
         let directory = Directory::open(dir.path(), access).expect("it is there");
         let segment = directory.segment_path(GROUP, 3);
-        let relative_path = segment.with_extension("lost");
-        let replace = |byte: u8, keeps_old: bool| {
+        for (byte, keeps_old) in [(1, false), (2, true), (3, true), (4, false)] {
             let written = directory.mend_segment(GROUP, 3, 0, &[byte; 4096]);
-            written.expect("there is room");
-            let replaced = directory.replace_segment(GROUP, 3, keeps_old);
+            let replaced = written.and_then(|()| directory.replace_segment(GROUP, 3, keeps_old));
             replaced.expect("there is room");
             assert_eq!(std::fs::read(&segment).expect("it is there")[0], byte);
-            std::fs::read(&relative_path).ok().map(|file| file[0])
-        };
-        assert_eq!(replace(1, true), None, "there was none");
-        assert_eq!(replace(2, true), Some(1));
-        assert_eq!(replace(3, true), Some(1));
-        assert_eq!(replace(4, false), None);
-        assert_eq!(replace(5, true), Some(4));
-        assert_eq!(directory.segments(GROUP).expect("it is there"), [3]);
+        }
+        std::fs::write(segment.with_extension("lost"), [9]).expect("there is room");
+        directory.discard_unfinished().expect("it is there");
         directory.remove_segments(GROUP, 4).expect("it is there");
-        assert!(!relative_path.exists() && !segment.exists());
+        directory.remove_if_empty(GROUP);
+        assert!(directory.groups().expect("it is there").is_empty());
+        let entries = crate::disk::set_aside_segments(dir.path(), (GROUP, 3)).into_iter();
+        let first_byte =
+            |entry: PathBuf| std::fs::read(entry.join(relative_path(GROUP, 3, ""))).unwrap()[0];
+        assert_eq!(Vec::from_iter(entries.map(first_byte)), [1, 2, 9]);
     }
 }

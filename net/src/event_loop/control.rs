@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use crossbeam::channel::{Receiver, Sender};
 use ringwood_core::archive::{Import, ImportError, Imported, Offer, Tier};
 use ringwood_core::catalog::access::CertificateId;
 use ringwood_core::catalog::access::Principal;
@@ -52,6 +53,8 @@ pub(crate) enum Command {
     Elections(UnboundedSender<Vec<Election>>),
     Timings(UnboundedSender<Timings>),
     Rebalance,
+    /// Drops the sender, and blocks until the receiver is disconnected.
+    Pause(Sender<()>, Receiver<()>),
     Tiers(UnboundedSender<Vec<Tier>>),
     Offer(GroupId, Box<Offer>),
     ColdRead(Box<ColdRead>, ColdResult),
@@ -77,6 +80,10 @@ pub(crate) enum ShardEvent {
     ColdRead(ShardId, Box<ColdRead>),
     /// The node must stop permanently, for this reason.
     Excluded(String),
+    /// This peer has refused a link.
+    Refused(NodeId),
+    /// See [`Request::SetAside`].
+    SetAside,
     /// The console requests the recent elections of these nodes.
     AskElections(Vec<NodeId>, oneshot::Sender<Elections>),
 }
@@ -237,6 +244,10 @@ impl EventLoop {
                 }
                 Command::Timings(reply) => _ = reply.send(self.shard.query().timings()),
                 Command::Rebalance => self.tell(now, Event::Rebalance),
+                Command::Pause(running, resumed) => {
+                    drop(running);
+                    let _ = resumed.recv();
+                }
                 Command::Tiers(reply) => _ = reply.send(self.shard.query().tiers()),
                 Command::Offer(group, offer) => self.tell(now, Event::Offer(group, offer)),
                 Command::ColdRead(read, result) => {
@@ -293,7 +304,11 @@ impl EventLoop {
             Request::Share(share) => self.share(now, share),
             Request::Report(report) => link.send(ShardEvent::Report(link.shard, report)),
             Request::Redial(peer, lane) => _ = self.peers.find(peer, lane).map(|it| it.downgrade()),
-            Request::Refused(peer, why) => self.notices.peer_refused(peer, &why),
+            Request::Refused(peer, why) => {
+                self.notices.peer_refused(peer, &why);
+                link.send(ShardEvent::Refused(peer));
+            }
+            Request::SetAside => link.send(ShardEvent::SetAside),
             Request::Exclude(why) => link.send(ShardEvent::Excluded(why)),
             Request::Clocks(clocks) => link.send(ShardEvent::Clocks(*clocks)),
             Request::Leadership(group, term, is_leader) => link.send(ShardEvent::Leadership {

@@ -48,6 +48,8 @@ pub struct NodeObservation {
     pub gossip: Members,
     /// The available and total bytes of the data directory's file system.
     pub disk: Option<(u64, u64)>,
+    /// The bytes that deleting its set-aside data would free.
+    pub set_aside_size: u64,
     /// Its use of tiered storage.
     pub archive: archive::Metrics,
 }
@@ -176,6 +178,7 @@ impl Observer {
                 _ => Members::default(),
             },
             disk: disk_space(plan.root.path()),
+            set_aside_size: self.control.set_aside_size.load(Ordering::Relaxed),
             archive: *lock(&self.control.archive_metrics),
         })
     }

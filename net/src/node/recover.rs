@@ -4,7 +4,7 @@ use std::io::ErrorKind::{PermissionDenied, Unsupported};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ringwood_core::catalog::{Catalog, Recovery, Refusal};
+use ringwood_core::catalog::{Catalog, Check, Recovery, Refusal};
 use ringwood_core::id::NodeId;
 use ringwood_core::shard::Voter;
 use ringwood_core::topology::Topology;
@@ -13,7 +13,8 @@ use tokio::task::JoinSet;
 use crate::client::channel::Channel;
 use crate::clock;
 use crate::config::{self, ConfigError, Founding, Identity, catalog_file};
-use crate::disk::{Access, Directory};
+use crate::disk::set_aside::set_aside_nodes;
+use crate::disk::{Access, Directory, PINS_FILE};
 use crate::failure::StartError;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,11 +28,15 @@ pub struct PlannedRecovery {
     pub recovery: Recovery,
     catalog: Catalog,
     dir: PathBuf,
-    _lock: Directory,
+    lock: Directory,
+    /// An earlier run has set the same state aside.
+    is_repeated: bool,
+    /// The other survivors can run the old catalog.
+    has_rival_quorum: bool,
 }
 
 impl PlannedRecovery {
-    /// Plans to continue with this node and those named in `keep`.
+    /// Plans to continue with this node and those named in `keep`. The plan replaces a recovery that has not started.
     pub fn new(dir: &Path, keep: &[String]) -> Result<Self, StartError> {
         let founding = Founding::read(dir)?;
         let lock = Directory::open(dir, Access::BufferedForDevelopmentOnly)?;
@@ -41,7 +46,14 @@ impl PlannedRecovery {
             return Err(ConfigError::unusable(dir, "this node has never run, so it holds no data; recover from another node's directory".into()).into());
         }
         let mut catalog = founding.catalog(dir)?;
+        let earlier = catalog
+            .is_detached()
+            .then(|| catalog_before_recovery(dir))
+            .flatten();
+        let is_repeated = earlier.is_some();
+        catalog = earlier.unwrap_or(catalog);
         let (identity, _) = founding.current(&founding.addresses().apply(&catalog));
+        let has_rival_quorum = catalog.has_quorum_without(identity.node, keep);
         let recovery = catalog.recover(clock::date(), identity.node, keep);
         let recovery =
             recovery.map_err(|refusal| ConfigError::unusable(dir, refusal.to_string()))?;
@@ -50,7 +62,9 @@ impl PlannedRecovery {
             recovery,
             catalog,
             dir: dir.to_owned(),
-            _lock: lock,
+            lock,
+            is_repeated,
+            has_rival_quorum,
         })
     }
 
@@ -64,6 +78,13 @@ impl PlannedRecovery {
     /// Turns off a log's retention and compaction.
     #[doc(hidden)]
     pub fn lift_limits(&mut self, log: &str) -> Result<(), Refusal> {
+        if self.has_rival_quorum {
+            return Err(Refusal::new(
+                Check::Invalid,
+                "the other survivors are a majority of the catalog, so they would apply its limits if they started first",
+                "start the survivors and use 'ringwood log alter', then stop them and recover without --lift-limits",
+            ));
+        }
         self.catalog.lift_limits(log)
     }
 
@@ -101,10 +122,22 @@ impl PlannedRecovery {
         names
     }
 
-    /// Writes it. The logs change at the node's next start.
+    /// Sets the directory's state aside, and writes the recovery. The logs change at the node's next start.
     pub fn commit(self) -> Result<(), ConfigError> {
         config::restore(&self.dir)?;
+        if !self.is_repeated {
+            catalog_file::set_aside(&self.lock).map_err(|error| {
+                ConfigError::unusable(&self.dir, format!("{error}; nothing was changed"))
+            })?;
+        }
         catalog_file::write(&self.dir, &self.catalog)?;
         config::raise_format(&self.dir, self.catalog.topology().level).map(drop)
     }
+}
+
+/// The catalog that `recover` has set aside, unless the node has started since. Each start changes the pins.
+fn catalog_before_recovery(dir: &Path) -> Option<Catalog> {
+    let pins = |dir: &Path| std::fs::read(dir.join(PINS_FILE)).ok();
+    let entry = (set_aside_nodes(dir).into_iter()).rfind(|it| pins(it) == pins(dir))?;
+    Founding::read(&entry).ok()?.catalog(&entry).ok()
 }

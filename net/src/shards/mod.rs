@@ -8,17 +8,19 @@ pub(crate) mod timing;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
-use crossbeam::channel::{Sender, bounded};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use ringwood_core::archive::Tier;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::v2;
 use ringwood_core::id::ShardId;
-use ringwood_core::shard::observe::{Election, Timings};
+use ringwood_core::shard::observe::{Election, INFO_LABEL, Timings};
 use ringwood_core::topology::{ReplicaSummary, Topology};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use self::launch::{Plan, ShardPlan};
+use crate::config::catalog_file;
 use crate::event_loop::mesh::Mesh;
 use crate::event_loop::{Caller, Command, ControlLink, ShardEvent, ShardObservation};
 use crate::failure::{NodeFailure, StartError};
@@ -26,6 +28,9 @@ use crate::gossip::Member;
 use crate::ring::Socket;
 use crate::security::acceptor::Handover;
 use crate::threading::{AbortOnPanic, lock};
+
+/// A shard that has ended never pauses.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Shared by the shard threads, and dropped with the last of them. That unlocks the directory and
 /// disconnects the channels.
@@ -121,6 +126,14 @@ impl Running {
     }
 }
 
+/// The shards do nothing until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Pause {
+    /// Disconnects once all shards wait.
+    running: Receiver<()>,
+    _resume: Sender<()>,
+}
+
 /// Does not keep the node alive. Once the shards have stopped, its methods do nothing.
 #[derive(Clone, Debug)]
 pub(crate) struct Shards(pub(crate) Weak<Running>);
@@ -139,6 +152,34 @@ impl Shards {
             .command_all(|| Command::Topology(Arc::clone(&topology)));
         running.plan.board.set_topology(topology);
         Ok(())
+    }
+
+    /// Stops each shard after its current turn.
+    pub(crate) fn pause(&self) -> Pause {
+        let ((is_running, running), (resume, resumed)) = (bounded(0), bounded(0));
+        self.command_all(|| Command::Pause(is_running.clone(), resumed.clone()));
+        Pause {
+            running,
+            _resume: resume,
+        }
+    }
+
+    /// Pauses the shards, and sets the node's state aside. It blocks.
+    pub(crate) fn set_aside(&self) -> Result<Pause, String> {
+        const STOPPING: &str = "the node is stopping";
+        let (running, pause) = (self.0.upgrade().ok_or(STOPPING)?, self.pause());
+        while pause.running.recv_timeout(STOP_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            if running.stopping.load(Ordering::Acquire) {
+                return Err(STOPPING.into());
+            }
+        }
+        let entry = catalog_file::set_aside(&running.plan.root).map_err(|it| it.to_string())?;
+        let text = format!(
+            "{INFO_LABEL}this node's state is set aside in {}",
+            entry.display()
+        );
+        running.plan.notices.report(text);
+        Ok(pause)
     }
 
     pub(crate) fn reply(&self, to: Caller, message: v2::Message) {

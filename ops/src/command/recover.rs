@@ -23,12 +23,14 @@ use super::verify::damage_table;
 /// This is the last resort: it can lose acknowledged records. While a majority is alive, use
 /// 'ringwood member replace' instead.
 ///
-///   1. Stop all surviving nodes and all holders of leases. Copy and verify the nodes' directories.
+///   1. Stop all surviving nodes and all holders of leases. Verify the nodes' directories.
 ///   2. Compare them with --dry-run. Choose the highest catalog revision, then the most records.
 ///   3. Run this command on that directory only, with the other survivors in --keep.
 ///   4. Start that node, then the others. Run 'member add' for new ones, which restores the replicas.
 ///
-/// All other nodes are shut out: they stop as soon as they reach the recovered cluster.
+/// All other nodes are shut out: they stop as soon as they and the recovered cluster reach each other.
+/// Each survivor keeps its earlier state in DIR/set-aside. Until the node starts, running this command
+/// again replaces the plan.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Args {
@@ -40,7 +42,7 @@ pub(crate) struct Args {
     /// Turn off the retention and compaction of these logs, before the nodes can delete records
     #[arg(long, value_name = "LOG,..", value_delimiter = ',')]
     lift_limits: Vec<String>,
-    /// Continue from a damaged replica, although another survivor then deletes its replica
+    /// Continue from a damaged replica, although another survivor may have an intact one
     #[arg(long)]
     accept_damage: bool,
     /// The cluster's name, instead of typing it at the prompt
@@ -65,7 +67,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     if !damage.is_empty() {
         let _ = output::print(&damage_table(&damage))?;
         if !args.accept_damage {
-            return Err(Failure::new(Exit::Refused, "this node's replicas are damaged, and other survivors would delete theirs; nothing was changed")
+            return Err(Failure::new(Exit::Refused, "this node's replicas are damaged, and would replace those of other survivors; nothing was changed")
                 .fix("for a segment, start another survivor, run 'ringwood verify DIR --repair-from HOST:PORT' here, and stop that survivor; \
                       for the journal, run the survivors together for a minute, and stop them; \
                       or give up the records with --accept-damage"));
@@ -96,14 +98,14 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         .commit()
         .map_err(|error| refusal::of_config(&error))?;
     let _ = output::print(&format!(
-        "recovered; next: ringwood serve {}\n",
+        "recovered; the earlier state is in {0}/set-aside; next: ringwood serve {0}\n",
         args.dir.display()
     ))?;
     Ok(Exit::Ok)
 }
 
-/// The survivors that delete their replica of a log, because the log continues from another node's.
-fn deleting_nodes(planned: &PlannedRecovery, group: GroupId) -> Vec<&str> {
+/// The survivors that give up their replica of a log, because the log continues from another node's.
+fn replaced_nodes(planned: &PlannedRecovery, group: GroupId) -> Vec<&str> {
     let topology = planned.topology();
     let log = topology.logs.get(&group).into_iter();
     log.flat_map(|log| log.holders.iter().filter(|it| !log.voters.contains(it)))
@@ -119,7 +121,7 @@ fn examine(
     let (mut ends, mut damage) = (BTreeMap::new(), Vec::new());
     let replacing: BTreeSet<GroupId> = (planned.recovery.forced.iter())
         .filter_map(|(group, _, node)| (*node == planned.identity.node_name).then_some(*group))
-        .filter(|group| !deleting_nodes(planned, *group).is_empty())
+        .filter(|group| !replaced_nodes(planned, *group).is_empty())
         .collect();
     for shard in Directory::open(dir)?.shards() {
         let recovered = shard
@@ -179,8 +181,8 @@ fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
             true => format!("records from offset {} on", ends.get(group).unwrap_or(&0)),
             false => format!("records that {node} lacks"),
         };
-        if let nodes @ [_, ..] = &deleting_nodes(planned, *group)[..] {
-            lost = format!("{lost}; the replica is deleted on {}", nodes.join(", "));
+        if let nodes @ [_, ..] = &replaced_nodes(planned, *group)[..] {
+            lost = format!("{lost}; the replica is set aside on {}", nodes.join(", "));
         }
         table.add_row([&shown(log), node, &lost]);
     }

@@ -21,6 +21,7 @@ use ringwood_ops::cli::flags::{parse_log_name, parse_name};
 use ringwood_ops::cli::signals::Stop;
 use ringwood_ops::cli::units::{parse_age, parse_duration, parse_size};
 use ringwood_ops::cli::{address, logging, output, refusal, settings};
+use ringwood_ops::offline::put_back;
 use ringwood_ops::remote::survey;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use sd_notify::NotifyState;
@@ -321,7 +322,16 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let mut retentions = retentions(args.retain_size.clone(), args.retain_for.clone())?;
     let builder = builder(&args, &retentions)?;
     // A stalled disk can block startup, and must not block signal handling.
-    let mut starting = tokio::task::spawn_blocking(move || builder.start());
+    let dir = args.dir.clone();
+    let mut starting = tokio::task::spawn_blocking(move || {
+        // The node can run without those blocks, and its start reports what keeps it from running.
+        if let Err(failure) = put_back::run(&dir) {
+            output::message(format!(
+                "warning: set-aside data was not examined: {failure}"
+            ));
+        }
+        builder.start()
+    });
     let node = tokio::select! {
         started = &mut starting => match started {
             Ok(started) => started.map_err(refusal::of_start)?,

@@ -1,5 +1,7 @@
 //! The documented procedures for recovering from a lost quorum, and for restoring a backup.
 
+mod hurried;
+
 use ringwood_testing::{Fleet, command, eventually, succeed};
 
 use crate::offline::{await_checkpoint, dump, flip, number};
@@ -89,7 +91,7 @@ fn a_recovery_does_not_delete_records_that_the_survivors_hold() {
     flip(&fleet.dir("n1").join("log-1/segment-00000000"), 1 << 20);
     fleet.fails(5, recover, "replicas are damaged");
     let plan = fleet.run(&format!("{recover} --accept-damage --dry-run"));
-    for text in ["deleted on n2", "segment-00000000", "the start: b, c;"] {
+    for text in ["set aside on n2", "segment-00000000", "the start: b, c;"] {
         assert!(plan.contains(text), "{plan}");
     }
 
@@ -122,33 +124,98 @@ fn a_recovery_does_not_delete_records_that_the_survivors_hold() {
     );
 }
 
+/// Replaces a stopped node's directory with the first state that it has set aside, as the manual says.
+fn put_back(fleet: &Fleet, name: &str) {
+    let entry = &hurried::entries(&fleet.dir(name))[0];
+    fleet.fails(5, &format!("serve {}", entry.display()), "was set aside");
+    succeed(command("cp", "-a").arg(entry).arg(fleet.dir("copy")), "");
+    std::fs::remove_file(fleet.dir("copy/excluded")).unwrap();
+    std::fs::remove_dir_all(fleet.dir(name)).unwrap();
+    std::fs::rename(fleet.dir("copy"), fleet.dir(name)).unwrap();
+    fleet.run(&format!("verify {name}"));
+}
+
 #[test]
 fn a_second_recovery_stops_before_it_accepts_a_record() {
     let mut fleet = Fleet::start(4, "--logs a");
     fleet.await_health();
     fleet.running.clear();
-    succeed(command("cp", "-a n2 copy").current_dir(fleet.dir("")), "");
     fleet.run("recover n1 --keep n2 --yes");
     fleet.run("recover n2 --keep n1 --yes");
+    let last_index = |fleet: &Fleet| fleet.json("inspect n2")["logs"][0]["last_index"].clone();
+    let before = last_index(&fleet);
     fleet.serve("n1", "");
     fleet.feed("append a", "one\n");
-    fleet.fails(5, "serve n2", "n1 follows the recovery that started first");
-    let log = &fleet.json("inspect n2")["logs"][0];
-    assert_eq!(
-        log["last_index"],
-        fleet.json("inspect copy")["logs"][0]["last_index"]
-    );
-    assert!(!log["last_index"].is_null(), "{log}");
+    fleet.fails(5, "serve n2", "the other recovery continues");
+    assert!(!before.is_null() && last_index(&fleet) == before);
 
-    std::fs::remove_dir_all(fleet.dir("n2")).unwrap();
-    std::fs::rename(fleet.dir("copy"), fleet.dir("n2")).unwrap();
-    fleet.kill("n1");
-    fleet.run("unpin n1 --node n2");
-    fleet.serve("n1", "");
+    put_back(&fleet, "n2");
     fleet.serve("n2", "");
     fleet.await_health();
     fleet.feed("append a", "two\n");
     assert_eq!(fleet.run("read a"), "one\ntwo\n");
+}
+
+#[test]
+fn a_recovery_is_undone_with_what_the_survivors_have_set_aside() {
+    let mut fleet = Fleet::start(5, "--logs a --shards 2");
+    fleet.change("log create b --replicas 5");
+    fleet.await_health();
+    fleet.kill("n1");
+    fleet.feed("append b", "only on n2\n");
+    eventually("n2 has the record", || {
+        fleet
+            .json("inspect n2")
+            .to_string()
+            .contains(r#""end_offset":"1""#)
+    });
+    fleet.running.clear();
+    // The second run replaces the first.
+    fleet.run("recover n1 --yes");
+    fleet.run("recover n1 --keep n2 --yes");
+    assert_eq!(hurried::entries(&fleet.dir("n1")).len(), 1);
+    fleet.serve("n2", "");
+    fleet.serve("n1", "");
+    fleet.await_health();
+    assert_eq!(fleet.run("read b"), "");
+    eventually("status shows the sizes", || {
+        let sizes = fleet.column("status", "disks", "set_aside_bytes");
+        sizes.len() == 2 && sizes.iter().all(serde_json::Value::is_string)
+    });
+
+    fleet.running.clear();
+    ["n1", "n2"].iter().for_each(|name| put_back(&fleet, name));
+    fleet.run("recover n2 --keep n1 --yes");
+    fleet.serve("n2", "");
+    fleet.serve("n1", "");
+    fleet.await_records("b", "only on n2\n");
+}
+
+#[test]
+fn another_history_stops_when_one_of_its_nodes_is_reached() {
+    let mut fleet = Fleet::start(5, "--logs a");
+    fleet.await_health();
+    fleet.running.clear();
+    fleet.fails(
+        5,
+        "recover n1 --keep n2,n3,n4 --lift-limits a --yes",
+        "if they started first",
+    );
+    fleet.run("recover n1 --yes");
+    fleet.run("recover n2 --yes");
+    // The recovered node can reach n2 and n3, and none can reach it.
+    let mut voters = fleet.addresses.clone();
+    for name in ["n1", "n4", "n5"] {
+        voters.insert(name.into(), ringwood_testing::unused_address());
+    }
+    let elsewhere = Vec::from_iter(voters.iter().map(|(name, at)| format!("{name}={at}")));
+    fleet.addresses.insert("n1".into(), voters["n1"].clone());
+    fleet.serve("n1", &format!("--voters {}", elsewhere.join(",")));
+    fleet.feed("append a", "one\n");
+    fleet.fails(5, "serve n2", "the other recovery continues");
+    fleet.serve("n4", "");
+    fleet.fails(5, "serve n3", "recovered without this node");
+    assert_eq!(fleet.running.get_mut("n4").unwrap().await_exit(), Some(5));
 }
 
 #[test]
@@ -157,6 +224,8 @@ fn a_further_recovery_counts_the_voters_that_a_log_has_not_removed_yet() {
     fleet.await_health();
     fleet.running.clear();
     fleet.run("recover n1 --keep n2,n3 --yes");
+    // Without the earlier state, the next recovery starts from this one.
+    std::fs::remove_dir_all(fleet.dir("n1/set-aside")).unwrap();
     let plan = fleet.run("recover n1 --keep n2 --yes");
     assert!(plan.contains("lose nothing: 0"), "{plan}");
     fleet.serve("n1", "");

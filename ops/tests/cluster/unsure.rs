@@ -127,6 +127,9 @@ fn accept_loss_resumes_logs_with_an_unsure_majority() {
                 .any(|it| text.contains(&format!(" at {},", it.offset)))
         })
     });
+    eventually("an unsure node has set its state aside", || {
+        dirs.iter().any(|it| it.join("set-aside").exists())
+    });
     dev.run("log accept-loss --all");
     dev.await_status(0);
     let again = dev.run("log accept-loss --all");

@@ -80,7 +80,7 @@ impl Producer {
                 self.offset_min = self.offset_min.max(end);
                 self.committed_term = self.committed_term.max(reply.term);
                 self.gap_count = 0;
-                self.is_throttled = false;
+                (self.is_throttled, self.may_have_lost) = (false, false);
                 let is_refused = |sealed: &Sealed| !sealed.resolved && sealed.current.is_none();
                 if self.last_reason != Reason::NotLeader && !self.window.iter().any(is_refused) {
                     self.last_reason = Reason::NotLeader;
@@ -240,8 +240,8 @@ impl Producer {
         };
         if self.end_if_named() {
             self.reject(position, Reason::Forgotten, effects);
-        } else if self.stops_on_failure && expected > 0 {
-            // The log knows this epoch but lacks acknowledged records: it was restored from a backup.
+        } else if std::mem::take(&mut self.may_have_lost) || self.stops_on_failure && expected > 0 {
+            // The log lacks acknowledged records: it was recovered, or restored from a backup.
             self.reject(position, Reason::SequenceGap, effects);
         } else {
             self.break_at(broken);

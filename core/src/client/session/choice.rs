@@ -9,7 +9,7 @@ use crate::frame::Kind;
 use crate::frame::greeting::Welcome;
 use crate::frame::v2::Message;
 use crate::id::{ConnectionId, Nanos};
-use crate::topology::are_foreign;
+use crate::topology::{are_foreign, are_rivals, era_of};
 
 /// How long after the first welcome the other endpoints are waited for.
 const GRACE: Nanos = Nanos::from_millis(500);
@@ -174,6 +174,7 @@ impl Session {
                 let newest = &held_welcomes[0].1.cluster;
                 let [one, other] = [held_welcomes[0].0, at].map(|at| self.endpoints[at].identity);
                 !are_foreign(one, other)
+                    && !are_rivals(held_welcomes[0].1.revision, held.revision)
                     && newest.id == held.cluster.id
                     && !newest.has_other_logs(&held.cluster)
             });
@@ -192,6 +193,10 @@ impl Session {
             .map(|(at, _)| self.address(*at))
             .collect();
         let (name, addresses) = (name.escape_debug(), addresses.join(", "));
+        let addresses = match held_welcomes[0].1.revision {
+            revision if era_of(revision) == 0 => addresses,
+            revision => format!("{addresses}, recovered, with revision {revision}"),
+        };
         match self.endpoints[held_welcomes[0].0].identity {
             0 => format!("{name} ({:032x}) at {addresses}", id.0),
             it => format!("{name} ({:032x}, identity {it:016x}) at {addresses}", id.0),

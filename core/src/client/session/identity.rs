@@ -27,12 +27,16 @@ impl Session {
         }
     }
 
+    pub(super) fn may_name_cluster(&self, at: usize) -> bool {
+        !self.identity.is_from_first || self.endpoints[at].node == self.endpoints[0].node
+    }
+
     /// Takes the identity of an accepted node, if the client has none.
     pub(super) fn adopt_identity(&mut self, at: usize) {
-        let is_first = self.endpoints[at].node == self.endpoints[0].node;
+        let may_name = self.may_name_cluster(at);
         let (endpoint, own) = (&mut self.endpoints[at], &mut self.identity);
         endpoint.has_had_identity |= endpoint.identity > 0;
-        if own.value == 0 && endpoint.identity > 0 && (is_first || !own.is_from_first) {
+        if own.value == 0 && endpoint.identity > 0 && may_name {
             (own.value, own.needs_check) = (endpoint.identity, self.cluster.is_some());
         }
     }

@@ -5,7 +5,7 @@ use crate::client::effects::{Effect, Effects};
 use crate::frame::header::ClusterTag;
 use crate::frame::v2::{Message, MetadataRequest};
 use crate::id::{ConnectionId, Nanos};
-use crate::topology::era_of;
+use crate::topology::{are_rivals, era_of};
 
 /// The pause between two requests for metadata, and between two dials of an idle client.
 const RETRY_INTERVAL: Nanos = Nanos::from_millis(100);
@@ -89,8 +89,16 @@ impl Session {
         told: &Cluster,
         revision: u64,
     ) -> Result<(), LinkFault> {
-        let result = if era_of(revision) < era_of(self.revision()) {
+        let (era, own_era) = (era_of(revision), era_of(self.revision()));
+        let result = if era < own_era {
             Err(wrong_cluster(SHUT_OUT))
+        } else if are_rivals(revision, self.revision()) {
+            Err(wrong_cluster("it follows another recovery of the cluster"))
+        } else if era > own_era && self.cluster.is_some() && !self.may_name_cluster(at) {
+            // A node's own client must not choose another recovery than its node.
+            Err(LinkFault::Unreachable(
+                "the node follows a recovery that this node has not joined".into(),
+            ))
         } else if self.cluster().is_some_and(|it| it.has_other_logs(told)) {
             Err(wrong_cluster(
                 "its log list differs from that of the other nodes",

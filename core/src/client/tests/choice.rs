@@ -1,7 +1,7 @@
 //! Which cluster, and which of its states, a client chooses at its start.
 
 use super::*;
-use crate::topology::era_of;
+use crate::topology::{era_of, first_revision};
 
 const OTHER_CLUSTER: u128 = 0xD2;
 
@@ -132,6 +132,38 @@ fn the_newest_catalog_wins_and_nodes_of_an_earlier_era_are_dropped() {
         assert_eq!(harness.closed, [a, b]);
         assert_eq!(harness.client.addresses(), [address(C)]);
     }
+}
+
+#[test]
+fn a_node_of_another_recovery_is_refused() {
+    let (mut harness, [a, b, c]) = start();
+    welcome_at(&mut harness, a, A, first_revision(1, 0) + 9);
+    harness.close(c);
+    harness.pass(ms(600));
+    welcome_at(&mut harness, b, B, first_revision(1, 1));
+    assert_eq!(harness.client.revision(), first_revision(1, 0) + 9);
+    assert!(harness.closed.contains(&b));
+}
+
+#[test]
+fn a_producer_is_told_once_that_a_recovery_has_lost_its_records() {
+    let (mut harness, a) = Harness::led();
+    harness.append(1);
+    let (_, first) = harness.take_append();
+    harness.reply(a, &committed(first.request, 7, 4));
+    welcome_at(&mut harness, a, A, first_revision(1, 0));
+    harness.sent.clear();
+    harness.append(2);
+    let (_, second) = harness.take_append();
+    harness.reply(a, &refused(second.request, Reason::SequenceGap, 5, None));
+    assert_eq!(
+        harness.outcome_of(2),
+        Some(Outcome::NotCommitted(Reason::SequenceGap))
+    );
+    harness.append(3);
+    let (_, third) = harness.take_append();
+    harness.reply(a, &committed(third.request, 8, 5));
+    assert!(is_committed(harness.outcome_of(3), 8));
 }
 
 #[test]

@@ -22,8 +22,7 @@ use crate::placement::Placement;
 use crate::raft::Membership;
 use crate::shard::common::Context;
 use crate::shard::{Config, WIRE_VERSION};
-use crate::topology::Level;
-use crate::topology::era_of;
+use crate::topology::{Level, are_rivals, era_of};
 
 /// A mismatch is reported for this long. A refused peer that still runs redials much sooner.
 const MISMATCH_TTL: Nanos = Nanos::from_millis(2_000);
@@ -212,7 +211,9 @@ impl Handshake {
             return Err((RefusedReason::UnknownNode, detail.to_owned()));
         }
         // After a recovery, the older side may follow voters that were shut out.
-        if era_of(expect.revision) != era_of(topology.revision) {
+        if era_of(expect.revision) != era_of(topology.revision)
+            || are_rivals(expect.revision, topology.revision)
+        {
             return lag();
         }
         if expect.revision != topology.revision

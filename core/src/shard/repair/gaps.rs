@@ -331,6 +331,7 @@ impl Repair<'_> {
             has_changed = raft.accept_loss(out);
         });
         if has_changed {
+            self.cx.ask(crate::shard::Request::SetAside);
             let log = self.replicas.groups[slot].name();
             let text = format!(
                 "log {log}: data loss accepted; records stored only on unsure replicas may be lost"

@@ -75,6 +75,8 @@ impl World<'_> {
                 Request::Exclude(why) => panic!("a node with its own directory is excluded: {why}"),
                 // Skipped: a link is dialled again after every refusal, only later.
                 Request::Redial(..) => {}
+                // Skipped: the shard never reads the copy.
+                Request::SetAside => {}
                 // Skipped: it only re-encodes records for a reply.
                 Request::Expand(..) => unreachable!("no client stores Kafka batches"),
             }

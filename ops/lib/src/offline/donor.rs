@@ -32,6 +32,7 @@ struct Donor {
 }
 
 /// All reachable nodes.
+#[derive(Default)]
 pub struct Donors {
     list: Vec<Donor>,
 }

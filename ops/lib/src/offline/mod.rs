@@ -1,4 +1,4 @@
-//! Access to a data directory for `inspect`, `verify` and `dump`. Only `repair` writes; the parsers
+//! Access to a data directory for `inspect`, `verify` and `dump`. Only `repair` and `put_back` write; the parsers
 //! are in `ringwood-core`.
 
 pub mod damage;
@@ -8,6 +8,7 @@ mod file;
 pub mod holder;
 pub mod journal;
 pub mod log;
+pub mod put_back;
 pub mod repair;
 
 use std::cell::RefCell;
@@ -388,6 +389,7 @@ impl Directory {
                 PERSIST_FILE,
                 PACKS_DIRECTORY,
                 SHARED_DIRECTORY,
+                ringwood_net::disk::SET_ASIDE_DIRECTORY,
             ]
             .contains(&name)
                 || number(name, "journal-").is_some_and(|slot| slot < JOURNAL_FILE_COUNT)

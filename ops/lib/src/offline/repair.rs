@@ -1,4 +1,4 @@
-//! Rebuilds a stopped node's damaged segments from their valid blocks and from running peers.
+//! Rebuilds a stopped node's damaged segments from their valid blocks, set-aside copies and running peers.
 //!
 //! The new file is synced and then renamed over the old one, so an interrupted repair can be
 //! repeated. The node repairs its journal itself.
@@ -19,6 +19,7 @@ use ringwood_net::disk;
 use serde::Serialize;
 
 use super::donor::Donors;
+use super::file::SegmentParts;
 use super::log::Log;
 use super::{Directory, segment_file};
 use crate::cli::output::Wide;
@@ -48,9 +49,9 @@ pub struct NotRepaired {
 
 #[derive(Clone, Copy, Debug)]
 pub struct DamagedSegment {
-    number: u32,
+    pub(super) number: u32,
     /// Only the state snapshot is damaged; the header and blocks are valid.
-    is_state_only: bool,
+    pub(super) is_state_only: bool,
 }
 
 /// Repairs one shard's directory while holding its write lock.
@@ -152,7 +153,20 @@ impl Repairer<'_> {
         donors: &mut Donors,
     ) -> Result<Rebuild, String> {
         let mut rebuild = Rebuild::new(header, end);
-        if let Some(file) = self.directory.segment(log.group, header.segment) {
+        let (group, number) = (log.group, header.segment);
+        let entries = disk::set_aside_segments(&self.directory.path, (group, number));
+        let copies = (entries.iter().rev()).filter_map(|entry| {
+            let path = entry.join(segment_file(group, number));
+            SegmentParts::load(entry)
+                .and_then(|it| it.open(&path, (group, number)))
+                .ok()
+        });
+        for file in self
+            .directory
+            .segment(group, number)
+            .into_iter()
+            .chain(copies)
+        {
             for piece in SegmentPieces::new(file.size, file.reader()) {
                 if let What::Block(block) = &piece.what {
                     rebuild.take(block);

@@ -138,7 +138,7 @@ impl ReadDisk for Disk {
     fn shared_files(&self) -> Result<Vec<u64>, Refused> {
         let number = |name: &Name| match *name {
             Name::Shared(number) | Name::Table(number) => Some(number),
-            Name::Segment(_) | Name::Map(_) | Name::Lost(_) => None,
+            Name::Segment(_) | Name::Map(_) => None,
         };
         Ok(self.shared.keys().filter_map(number).collect())
     }

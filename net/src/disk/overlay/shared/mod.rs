@@ -14,7 +14,7 @@ use ringwood_core::shared::{Found, Name, ReadDisk, SharedFiles, TABLE_COUNT, Wri
 use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags};
 
 use super::packs::{ignore_loss, io_error};
-use crate::disk::segments::{LOST, MAP_SUFFIX, numbers, relative_path};
+use crate::disk::segments::{MAP_SUFFIX, numbers, relative_path};
 use crate::disk::{
     Directory, DiskError, journal_name, log_name, make_blocking, open_directory, spare_name,
     sync_directory, sync_file, write_all,
@@ -37,7 +37,6 @@ pub fn shared_path(name: Name) -> String {
         Name::Table(file) => format!("{SHARED_DIRECTORY}/{file:012}{TABLE_SUFFIX}"),
         Name::Segment((group, number)) => relative_path(group, number, ""),
         Name::Map((group, number)) => relative_path(group, number, MAP_SUFFIX),
-        Name::Lost((group, number)) => relative_path(group, number, LOST),
     }
 }
 
@@ -237,6 +236,9 @@ impl WriteDisk for SharedWriter<'_> {
     }
 
     fn delete(&mut self, name: Name) -> Result<(), DiskError> {
+        if let Name::Shared(file) = name {
+            self.directory.keep_if_returned(file)?;
+        }
         // Open first, so that a lack of descriptors cannot prevent the sync after unlinking.
         let shared = self.directory.child(SHARED_DIRECTORY)?;
         self.directory.unlink(&shared_path(name))?;
@@ -244,6 +246,7 @@ impl WriteDisk for SharedWriter<'_> {
     }
 
     fn punch(&mut self, file: u64, holes: &[Range<u64>]) -> Result<(), DiskError> {
+        self.directory.keep_if_returned(file)?;
         let (file, path) = self.open(&shared_path(Name::Shared(file)), OFlags::WRONLY)?;
         let failed = || DiskError::io("freeing unused parts of", &path);
         if rustix::fs::fstat(&file).map_err(failed())?.st_nlink == 1 {

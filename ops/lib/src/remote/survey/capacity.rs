@@ -43,6 +43,8 @@ struct NodeDisk {
     available_bytes: Wide,
     size_bytes: Wide,
     nearly_full: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    set_aside_bytes: Option<Wide>,
 }
 
 #[derive(Debug, Serialize)]
@@ -103,7 +105,15 @@ impl Capacity {
                     show_size(disk.size)
                 ));
             }
+            if disk.set_aside > 0 {
+                self.warnings.push(format!(
+                    "{} keeps {} that a recovery or a repair has set aside; once you do not need it, delete the entries of 'set-aside' in its data directory",
+                    member.name,
+                    show_size(disk.set_aside)
+                ));
+            }
             self.disks.push(NodeDisk {
+                set_aside_bytes: (disk.set_aside > 0).then_some(Wide(disk.set_aside)),
                 node: member.name.clone(),
                 available_bytes: Wide(disk.available),
                 size_bytes: Wide(disk.size),

@@ -244,6 +244,7 @@ impl Scrape {
             out.gauge("disk_available_bytes", "Free space on the data directory's file system.", available)?;
             out.gauge("disk_size_bytes", "Size of that file system.", size)?;
         }
+        out.gauge("set_aside_bytes", "Space that deleting the set-aside data would free.", self.node.set_aside_size)?;
         let least = |value: fn(&Observation) -> u64| self.shards().map(value).min().unwrap_or(0);
         out.gauge("stored_bytes", "Approximate size of the node's replicas.", self.sum(|it| it.replicas.stored_bytes))?;
         let mut logs = Vec::from_iter(self.node.log_sizes());
@@ -477,6 +478,7 @@ mod tests {
             name: "n1".into(),
             started_at: UNIX_EPOCH,
             node: NodeObservation {
+                set_aside_size: 0,
                 cluster: "c".into(),
                 shards: vec![
                     ShardObservation {

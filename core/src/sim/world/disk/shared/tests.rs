@@ -310,18 +310,3 @@ fn a_file_is_kept_until_its_lost_table_is_back() {
     model.restart();
     model.check();
 }
-
-#[test]
-fn a_file_is_kept_while_a_rebuilt_segment_lacks_blocks() {
-    let mut model = filled();
-    let (segment, (size, _)) = ((GROUPS[2], 0), model.sizes());
-    model.rebuild(segment).unwrap();
-    (model.disk.shared).insert(Name::Lost(segment), File::default());
-    delete_first_segment(&mut model, GROUPS[0]);
-    delete_first_segment(&mut model, GROUPS[1]);
-    model.settle(0);
-    assert!(model.sizes().0 > size / 2);
-    delete_first_segment(&mut model, GROUPS[2]);
-    model.settle(0);
-    assert_eq!(model.sizes().0, 0);
-}
