@@ -12,6 +12,7 @@
 //! | A B D | A B D | [`Report::Settled`] from the log's leader |
 
 mod grace;
+mod settings;
 mod tiering;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use self::grace::{Grace, GraceChange, Held, Permit};
+pub use self::settings::Settings;
 pub use self::tiering::{Archive, ArchiveUse, Claim, Tiering};
 use crate::id::{GroupId, Index, NodeId, ShardId, Term};
 use crate::placement::Placement;

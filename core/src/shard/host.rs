@@ -17,7 +17,7 @@ use crate::frame::{Gate, Lane, v2};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
 use crate::log::block::expand::Expansion;
 use crate::log::segment::span::Usage;
-use crate::topology::{Report, Topology};
+use crate::topology::{Report, Settings, Topology};
 
 /// An input of [`Shard::step_event`].
 #[derive(Debug)]
@@ -152,7 +152,7 @@ impl Shard {
                 self.cx.deadline = self.cx.now;
             }
             Event::Learn(state) => self.peers().learn(state),
-            Event::CatalogRead(revision) => self.requests.settings_revision = revision,
+            Event::CatalogRead(revision) => self.requests.settings = Settings::Needs(revision),
             Event::CertificateExpired if !self.is_open() => {}
             Event::CertificateExpired => self.peers().report_expired_certificate(),
             Event::Rebalance => {

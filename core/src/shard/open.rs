@@ -30,8 +30,7 @@ use crate::log::recovery::{
     self, DiskFault, Finding, GroupRecovered, Identity, Recovered, RecoveryError,
 };
 use crate::placement::Placement;
-use crate::topology::Topology;
-use crate::topology::{CATALOG, Log};
+use crate::topology::{CATALOG, Log, Settings, Topology};
 
 /// Why a shard cannot open. Nothing on disk was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -221,8 +220,8 @@ impl Shard {
 
     fn apply(&mut self, setup: Setup) {
         self.upkeep.is_deferred = setup.has_short_turns;
-        if setup.awaits_catalog {
-            self.requests.settings_revision = u64::MAX;
+        if !setup.awaits_catalog {
+            self.requests.settings = Settings::Needs(0);
         }
         if !setup.balances_leaders {
             self.replication.balancer.disable();

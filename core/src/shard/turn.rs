@@ -138,8 +138,8 @@ impl Shard {
         self.route_events();
         borrow!(self, Storage).advance_sharing(&self.repair);
         borrow!(self, Storage).advance_write_queue(&self.repair);
-        let needed = self.peers.cluster_state().access_revision;
-        if let Some(aged) = self.requests().maybe_retain(needed) {
+        let announced = self.peers.cluster_state().access_revision;
+        if let Some(aged) = self.requests().maybe_retain(announced) {
             self.peers().report_clocks(aged);
         }
     }

@@ -7,15 +7,17 @@ use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use ringwood_core::catalog::Catalog;
 use ringwood_core::clocks::Dates;
 use ringwood_core::compaction::{Cleaner, Error, Host, Logs, Policy};
 use ringwood_core::id::{GroupId, Nanos, NodeId};
-use ringwood_core::topology::Log;
+use ringwood_core::lease::BACKUP_LEASE;
+use ringwood_core::topology::{Log, Settings};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Control, Shared, TIMEOUT};
@@ -59,6 +61,30 @@ pub struct Compaction {
     pub failure_count: u64,
     /// The logs whose last step failed.
     pub failing: BTreeSet<GroupId>,
+}
+
+/// What the cleaners share with the node's other threads.
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    /// See [`BACKUP_LEASE`].
+    is_paused: AtomicBool,
+    settings: Mutex<Settings>,
+    progress: Mutex<Compaction>,
+}
+
+impl State {
+    pub(super) fn follow(&self, catalog: &Catalog) {
+        let is_paused = catalog.leases().get(BACKUP_LEASE).is_some();
+        self.is_paused.store(is_paused, Ordering::Relaxed);
+    }
+
+    pub(super) fn confirm_settings(&self, revision: u64) {
+        *lock(&self.settings) = Settings::Needs(revision);
+    }
+
+    pub(crate) fn progress(&self) -> Compaction {
+        lock(&self.progress).clone()
+    }
 }
 
 struct Cleaners {
@@ -144,7 +170,7 @@ impl Cleaners {
             }
             backlogs.sort_by_key(|it| Reverse(it.1));
             let pause = PAUSE_MIN.max(PAUSE_PER_LOG * backlogs.len() as u32);
-            lock(&self.shared.compaction).backlogs = backlogs.into();
+            lock(&self.shared.cleaning.progress).backlogs = backlogs.into();
             sleep(BACKLOG_PAUSE_COUNT * pause).await;
         }
     }
@@ -155,8 +181,11 @@ impl Cleaners {
             sleep(PAUSE_MIN.max(PAUSE_PER_LOG * turns.len() as u32)).await;
             let led = self.shared.leaderships.groups();
             turns.retain(|group, _| led.contains(group));
-            (lock(&self.shared.compaction).failing).retain(|it| turns.contains_key(it));
-            for group in led.into_iter().take_while(|_| self.shared.may_clean()) {
+            (lock(&self.shared.cleaning.progress).failing).retain(|it| turns.contains_key(it));
+            for group in led
+                .into_iter()
+                .take_while(|_| !self.shared.cleaning.is_paused.load(Ordering::Relaxed))
+            {
                 let log = self.current_log(group);
                 let Some(log) = log.filter(|it| it.kept.is_some() && it.restoring.is_none()) else {
                     continue;
@@ -197,7 +226,7 @@ impl Cleaners {
                     let text = format!("cannot compact log {}: {cause}; retrying", log.name);
                     self.notices.report(text);
                 }
-                let mut state = lock(&self.shared.compaction);
+                let mut state = lock(&self.shared.cleaning.progress);
                 if turn.failure_count + turn.shortage_count > 0 {
                     state.failure_count += 1;
                     state.failing.insert(group);
@@ -210,10 +239,10 @@ impl Cleaners {
 
     /// `None` also while the node lacks a revision that may have changed the log's settings.
     fn current_log(&self, group: GroupId) -> Option<Arc<Log>> {
-        let needed = self.security.freshness().state().access_revision;
-        let needed = needed.max(self.shared.settings_revision.load(Ordering::Relaxed));
+        let announced = self.security.freshness().state().access_revision;
+        let settings = lock(&self.shared.cleaning.settings).with_announced(announced);
         let topology = self.shared.published.borrow();
-        (topology.logs.get(&group).cloned()).filter(|_| topology.revision >= needed)
+        (topology.logs.get(&group).cloned()).filter(|_| settings.may_delete(topology.revision))
     }
 
     /// Ends once this node does not lead the log, or the log may have another policy.

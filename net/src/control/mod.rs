@@ -42,7 +42,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -50,7 +50,6 @@ use std::time::Duration;
 use ringwood_core::catalog::unguarded::Stamps;
 use ringwood_core::catalog::{Catalog, FollowError, Follower, Outcome, Refusal};
 use ringwood_core::id::{GroupId, NodeId, ShardId};
-use ringwood_core::lease::BACKUP_LEASE;
 use ringwood_core::shard::{ColdRead, ColdResult};
 use ringwood_core::topology::{CATALOG, Report, Settled, Topology};
 use serde_json::Value;
@@ -115,15 +114,11 @@ pub(crate) struct Shared {
     /// The shards bound the calls that are unanswered.
     pub(crate) listener: Mutex<Option<mpsc::UnboundedSender<ListenerCall>>>,
     pub(crate) archive_metrics: Arc<Mutex<crate::archive::Metrics>>,
-    /// See [`BACKUP_LEASE`].
-    is_cleaning_paused: AtomicBool,
-    /// Settings below this revision delete no records. It is `u64::MAX` until the node has read the catalog.
-    settings_revision: AtomicU64,
+    pub(crate) cleaning: clean::State,
     /// See [`LAST_BACKUP_LEASE`].
     pub(crate) last_backup: AtomicU64,
     /// The bytes that deleting the set-aside data would free.
     pub(crate) set_aside_size: AtomicU64,
-    pub(crate) compaction: Mutex<Compaction>,
     /// Why the thread has stopped the node.
     pub(crate) exclusion: OnceLock<String>,
 }
@@ -180,12 +175,6 @@ struct Control {
     planning: tokio::sync::Mutex<()>,
 }
 
-impl Shared {
-    fn may_clean(&self) -> bool {
-        !self.is_cleaning_paused.load(Ordering::Relaxed)
-    }
-}
-
 fn last_backup(catalog: &Catalog) -> u64 {
     let lease = catalog.leases().get(LAST_BACKUP_LEASE);
     lease.and_then(|it| it.holder.parse().ok()).unwrap_or(0)
@@ -215,11 +204,9 @@ impl ControlThread {
             clocks: NodeClocks::new(setup.identity.node),
             listener: Mutex::default(),
             archive_metrics: Arc::default(),
-            is_cleaning_paused: AtomicBool::new(false),
-            settings_revision: AtomicU64::new(u64::MAX),
+            cleaning: <_>::default(),
             last_backup: last_backup(&catalog).into(),
             set_aside_size: AtomicU64::new(0),
-            compaction: Mutex::default(),
             exclusion: OnceLock::new(),
         });
         let control = Control::new(setup, Arc::clone(&shared), catalog);
@@ -417,8 +404,7 @@ impl Control {
         self.stamps
             .borrow_mut()
             .record(self.catalog().stamp(clock::now()));
-        let is_paused = self.catalog().leases().get(BACKUP_LEASE).is_some();
-        (self.shared.is_cleaning_paused).store(is_paused, Ordering::Relaxed);
+        self.shared.cleaning.follow(&self.catalog());
         (self.shared.last_backup).store(last_backup(&self.catalog()), Ordering::Relaxed);
         let handovers = self.catalog().leases().handovers();
         self.handovers

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ringwood_core::catalog::call::CallError;
@@ -57,7 +56,7 @@ impl Control {
             self.await_catalog().await;
         }
         let revision = self.catalog().settings_revision();
-        (self.shared.settings_revision).store(revision, Ordering::Relaxed);
+        self.shared.cleaning.confirm_settings(revision);
         self.setup.shards.confirm_settings(revision);
     }
 

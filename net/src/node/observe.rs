@@ -221,7 +221,7 @@ impl Observer {
     #[doc(hidden)]
     #[must_use]
     pub fn compaction(&self) -> Compaction {
-        lock(&self.control.compaction).clone()
+        self.control.cleaning.progress()
     }
 
     /// Whether this node leads the log.

@@ -32,6 +32,7 @@ use crate::bugs::{self, Bug};
 use crate::fitness::FAULT_AFTER;
 use crate::id::Offset;
 use crate::id::{ConnectionId, GroupId, Index, Nanos, NodeId, Term};
+use crate::topology::Settings;
 use admission::Admission;
 pub use cold::{ColdRead, ColdResult};
 use conditions::Confirmed;
@@ -87,10 +88,10 @@ pub(super) struct RequestsState {
     pub(super) votes: Votes,
     /// When retention is next checked.
     retention_at: Nanos,
-    /// The revision whose limits were current after the start; `u64::MAX` while that is unknown.
-    pub(super) settings_revision: u64,
-    /// The revision that the topology lacks, and since when. Retention waits for it.
-    outdated: Option<(u64, Nanos)>,
+    /// What the node has read of the catalog since its start.
+    pub(super) settings: Settings,
+    /// What retention waits for, and since when.
+    outdated: Option<(Settings, Nanos)>,
     /// When idle producers are next evicted.
     sweep_at: Nanos,
     /// Appends refused because the journal was full.
@@ -112,11 +113,11 @@ impl RequestsState {
     }
 
     pub(super) fn outdated_alarm(&self, now: Nanos) -> Option<String> {
-        let (revision, since) = self.outdated?;
+        let (awaited, since) = self.outdated?;
         (now.since(since) >= FAULT_AFTER).then(|| {
-            let step = match revision {
-                u64::MAX => "read the catalog, which needs a quorum".into(),
-                _ => format!("stored catalog revision {revision}"),
+            let step = match awaited {
+                Settings::Unconfirmed => "read the catalog, which needs a quorum".into(),
+                Settings::Needs(revision) => format!("stored catalog revision {revision}"),
             };
             format!("outdated settings: retention and compaction wait until this node has {step}; see its log")
         })

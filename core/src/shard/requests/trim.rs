@@ -185,12 +185,14 @@ impl Requests<'_> {
     }
 
     /// Applies retention, if the check is due. It then returns the old records of the logs that peers lead.
-    /// The limits in a topology below the revision `needed` may have been lifted, so they delete nothing.
-    pub(crate) fn maybe_retain(&mut self, needed: u64) -> Option<BTreeMap<NodeId, Vec<Aged>>> {
+    /// `announced` is the highest access revision that the shard has heard of.
+    pub(crate) fn maybe_retain(&mut self, announced: u64) -> Option<BTreeMap<NodeId, Vec<Aged>>> {
         let (now, revision) = (self.cx.now, self.cx.topology.revision);
-        let needed = needed.max(self.requests.settings_revision);
-        let earlier = (self.requests.outdated).filter(|it| revision < it.0 && it.0 <= needed);
-        self.requests.outdated = earlier.or((revision < needed).then_some((needed, now)));
+        let settings = self.requests.settings.with_announced(announced);
+        let may_delete = settings.may_delete(revision);
+        let earlier =
+            (self.requests.outdated).filter(|it| !it.0.may_delete(revision) && it.0 <= settings);
+        self.requests.outdated = earlier.or((!may_delete).then_some((settings, now)));
         while let Some(group) = self.requests.committed_tiers.pop() {
             if let Some(slot) = self.replicas.active_slot(group) {
                 self.advance_tier(slot);
@@ -216,7 +218,7 @@ impl Requests<'_> {
             let total = log
                 .retention
                 .or(own.copied())
-                .filter(|_| log.restoring.is_none() && revision >= needed);
+                .filter(|_| log.restoring.is_none() && may_delete);
             let start = total.map_or(Offset(0), |it| self.retained_from(slot, it, false));
             if tiering.has_been_on() {
                 let local_start = tiering.local().map(|it| self.retained_from(slot, it, true));
