@@ -17,6 +17,7 @@
 mod archiver;
 mod chain;
 mod import;
+mod majority;
 mod object;
 mod sweeper;
 #[cfg(test)]
@@ -30,6 +31,7 @@ use serde::{Deserialize, Serialize};
 pub use self::archiver::{Archiver, Host, Offer, Tier};
 pub use self::chain::{Chain, Want, newest_intact};
 pub use self::import::{Import, ImportError, Imported, Undecided, closing_blocks};
+pub use self::majority::{Comparison, Confirmation, Likeness};
 pub use self::object::{Builder, Name, OBJECT_SIZE, Piece, Writer};
 pub use self::sweeper::Sweeper;
 pub use crate::log::state::archived::{Archived, Head, Link};

@@ -1,13 +1,13 @@
 //! The format of objects, and their links. `tests/it/shard/tiering.rs` runs the archiver with real shards.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Context, Poll, Waker};
 
 use super::object::{Footer, SERIES_LENGTH};
 use super::*;
 use crate::clocks::Dates;
-use crate::id::{GroupId, Nanos};
+use crate::id::{GroupId, Nanos, NodeId};
 use crate::log::block::Block;
 use crate::log::block::message::Message;
 use crate::log::test_rng::Rng;
@@ -323,5 +323,63 @@ fn an_object_costs_one_confirmation_and_one_read_while_the_local_limit_passes_th
             assert_eq!(*store.confirmed.borrow(), Vec::from_iter(0..wanted / 2));
         }
         assert_eq!(store.read_count.get(), usize::from(number > 4));
+    }
+}
+
+#[test]
+fn records_leave_the_disks_once_a_majority_of_each_voter_set_finds_their_object() {
+    let head = extend(&mut Store::default(), None, 0);
+    // The voters, the nodes that find the object, how many are asked, and the result. Node 1 leads.
+    let cases: [([&[u64]; 2], &[u64], usize, bool); 6] = [
+        ([&[1], &[]], &[], 0, true),
+        ([&[1, 2, 3], &[]], &[2, 3], 1, true),
+        ([&[1, 2, 3], &[]], &[2], 2, true),
+        ([&[1, 2, 3], &[]], &[4], 2, false),
+        ([&[1, 2, 3], &[1, 4, 5]], &[2, 3], 4, false),
+        ([&[1, 2, 3], &[1, 4, 5]], &[3, 5], 3, true),
+    ];
+    for (voters, finders, asked_count, is_confirmed) in cases {
+        let tier = Tier {
+            voters: voters.map(|set| set.iter().copied().map(NodeId).collect()),
+            ..tier(head, 0)
+        };
+        let mut search = Confirmation::new(&tier, &head.last, NodeId(1), &BTreeSet::new());
+        let mut count = 0;
+        while let Some(node) = search.next_node() {
+            count += 1;
+            match finders.contains(&node.0) {
+                true => search.on_found(node),
+                false => search.on_doubt(),
+            }
+        }
+        assert_eq!(
+            (count, search.has_majority()),
+            (asked_count, is_confirmed),
+            "{voters:?}"
+        );
+    }
+}
+
+#[test]
+fn a_store_differs_if_most_answers_say_so() {
+    use Likeness::{Other, Same, Unknown};
+    let (yes, no) = (Some(true), Some(false));
+    let cases: [(&[Option<bool>], Likeness); 6] = [
+        (&[], Same),
+        (&[None, None], Unknown),
+        (&[no, None], Other),
+        (&[no, yes], Same),
+        (&[yes, no, no], Other),
+        (&[no, no, yes, yes], Same),
+    ];
+    for (answers, expected) in cases {
+        let members = (0..=answers.len() as u64).map(NodeId);
+        let (mut comparison, _) = Comparison::new(NodeId(0), members);
+        for answer in answers {
+            if comparison.is_open() {
+                comparison.on_answer(*answer);
+            }
+        }
+        assert_eq!(comparison.likeness(), expected, "{answers:?}");
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use ringwood_core::archive::{Link, Tier};
+use ringwood_core::archive::{Comparison, Confirmation, Likeness, Link, Tier};
 use ringwood_core::catalog::call::Local;
 use ringwood_core::id::NodeId;
 use ringwood_core::topology::Claim;
@@ -19,8 +19,6 @@ use crate::threading::lock;
 
 /// After this time without an answer, a confirmation asks further nodes, and a comparison ends.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// The nodes with which a store is compared.
-const WITNESS_COUNT_MAX: usize = 6;
 
 impl Service {
     pub(super) async fn answer_searches(
@@ -84,7 +82,7 @@ impl Service {
         }
     }
 
-    /// See [`Host::confirm`](ringwood_core::archive::Host::confirm). It asks no more nodes than it needs.
+    /// See [`Host::confirm`](ringwood_core::archive::Host::confirm).
     pub(super) async fn confirm(
         &self,
         folder: &Folder,
@@ -97,25 +95,13 @@ impl Service {
             // A directory that is not mounted is an outage, and not damage.
             return folder.claims().await.map(|_| false);
         }
-        let is_new = link.end > tier.pending.start;
-        // No other replica would notice a wrong store.
-        if is_new
-            && tier.is_majority(&[self.setup.me])
-            && !self.compare(folder, path, size, true).await?
-        {
+        let mut search = Confirmation::new(tier, link, self.setup.me, &self.unhelpful.borrow());
+        if search.needs_witness() && !self.compare(folder, path, size, true).await? {
             return Err(format!("no other node finds {}/{path}", folder.location));
         }
-        let mut unasked = tier.voters.concat();
-        unasked.retain(|it| *it != self.setup.me);
-        // The check after an upload and the check before a trim go to different nodes.
-        let order = u64::MAX * u64::from(is_new);
-        unasked.sort_by_key(|it| (!self.unhelpful.borrow().contains(it), it.0 ^ order));
-        unasked.dedup();
-        let (mut found, mut expected) = (vec![self.setup.me], vec![self.setup.me]);
         let mut answers = FuturesUnordered::new();
-        while !tier.is_majority(&found) {
-            while let Some(node) = unasked.pop_if(|_| !tier.is_majority(&expected)) {
-                expected.push(node);
+        while !search.has_majority() {
+            while let Some(node) = search.next_node() {
                 self.unhelpful.borrow_mut().insert(node);
                 answers
                     .push(async move { (node, self.agrees(node, folder, path, size, true).await) });
@@ -123,9 +109,9 @@ impl Service {
             match timeout(SILENCE_MAX, answers.next()).await {
                 Ok(Some((node, Some(true)))) => {
                     self.unhelpful.borrow_mut().remove(&node);
-                    found.push(node);
+                    search.on_found(node);
                 }
-                Ok(Some(_)) | Err(_) => expected.clone_from(&found),
+                Ok(Some(_)) | Err(_) => search.on_doubt(),
                 Ok(None) => {
                     self.compare(folder, path, size, true).await?;
                     return Err(format!(
@@ -153,27 +139,24 @@ impl Service {
         size: u64,
         own: bool,
     ) -> Result<bool, String> {
-        let me = self.setup.me;
-        let mut nodes =
-            Vec::from_iter(self.topology().nodes.keys().copied().filter(|it| *it != me));
-        // Different nodes ask different others.
-        nodes.sort_by_key(|it| it.0.wrapping_sub(me.0));
-        nodes.truncate(WITNESS_COUNT_MAX);
-        let mut is_witnessed = nodes.is_empty();
+        let (mut comparison, nodes) =
+            Comparison::new(self.setup.me, self.topology().nodes.keys().copied());
         let ask = |node| self.agrees(node, folder, path, size, own);
-        let (mut answers, mut lead) = (FuturesUnordered::from_iter(nodes.into_iter().map(ask)), 0);
-        while lead < answers.len().cast_signed()
+        let mut answers = FuturesUnordered::from_iter(nodes.into_iter().map(ask));
+        while comparison.is_open()
             && let Ok(Some(answer)) = timeout(SILENCE_MAX, answers.next()).await
         {
-            is_witnessed |= answer.is_some();
-            lead += answer.map_or(0, |agrees| if agrees { 1 } else { -1 });
+            comparison.on_answer(answer);
         }
         let difference = &mut lock(&self.setup.standing).difference;
-        if lead >= 0 && (is_witnessed || difference.is_none()) {
-            difference.take_if(|it| it.0 == path);
-            return Ok(is_witnessed);
-        } else if is_witnessed {
-            *difference = Some((path.into(), size));
+        match comparison.likeness() {
+            Likeness::Same => {
+                difference.take_if(|it| it.0 == path);
+                return Ok(true);
+            }
+            Likeness::Unknown if difference.is_none() => return Ok(false),
+            Likeness::Unknown => {}
+            Likeness::Other => *difference = Some((path.into(), size)),
         }
         Err(format!(
             "the other nodes find another store at {}; check the mounts, links and addresses that lead there",

@@ -4,7 +4,7 @@
 //! The archiver is the shipped one. Its store is a map that fails at times, and from which nothing is deleted.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -15,12 +15,13 @@ use super::network::Party;
 use super::node::Arrival;
 use super::{Event, World};
 use crate::archive::{
-    Archiver, Builder, Chain, Host, Import, ImportError, Imported, Link, Objects, Offer,
+    Archiver, Builder, Chain, Confirmation, Host, Import, ImportError, Imported, Link, Objects,
+    Offer, Tier,
 };
 use crate::catalog::access::{Grant, Right};
 use crate::catalog::{Change, LogOptions};
 use crate::frame::v2::ClusterState;
-use crate::id::{GroupId, Index, Nanos};
+use crate::id::{GroupId, Index, Nanos, NodeId};
 use crate::log::block::{Block, blocks};
 use crate::shard::{ColdRead, ColdResult};
 use crate::sim::check::archive::{Backup, check_expiry, checked};
@@ -75,6 +76,8 @@ struct Folder<'a> {
     now: Nanos,
     rng: RefCell<&'a mut Rng>,
     has_faults: bool,
+    /// For an archiver: its log, its node, and the nodes that do not answer.
+    replicas: Option<(&'a Tier, NodeId, Vec<NodeId>)>,
     offers: RefCell<Vec<Offer>>,
 }
 
@@ -129,7 +132,16 @@ impl Host for Folder<'_> {
     }
 
     async fn confirm(&self, object: &Link, _: bool) -> Result<bool, ()> {
-        self.read(object, 0..1).await.map(|_| true)
+        self.read(object, 0..1).await?;
+        let (tier, me, silent) = self.replicas.as_ref().expect("an archiver asks");
+        let mut search = Confirmation::new(tier, object, *me, &BTreeSet::new());
+        while let Some(node) = search.next_node() {
+            match silent.contains(&node) {
+                true => search.on_doubt(),
+                false => search.on_found(node),
+            }
+        }
+        search.has_majority().then_some(true).ok_or(())
     }
 
     async fn list(&self) -> Result<BTreeMap<String, u64>, ()> {
@@ -245,6 +257,8 @@ impl World<'_> {
     fn run_archivers(&mut self, node: Party) {
         let process = self.nodes[node].process.as_ref();
         for tier in process.map_or_else(Vec::new, |it| it.shard.query().tiers()) {
+            let down = (self.nodes.iter()).filter(|it| self.in_burst && it.process.is_none());
+            let silent = down.map(|it| it.id).collect();
             let Services { rng, store, .. } = self.services.as_mut().expect("there are services");
             let folder = Folder {
                 store,
@@ -253,6 +267,7 @@ impl World<'_> {
                 now: self.now,
                 rng: RefCell::new(rng),
                 has_faults: self.in_burst,
+                replicas: Some((&tier, self.nodes[node].id, silent)),
                 offers: RefCell::default(),
             };
             let process = self.nodes[node].process.as_mut().expect("checked above");
@@ -286,6 +301,7 @@ impl World<'_> {
             now: self.now,
             rng: RefCell::new(rng),
             has_faults: self.in_burst,
+            replicas: None,
             offers: RefCell::default(),
         };
         let chain = Chain::new(&folder, read.archived.head, read.archived.start);
