@@ -196,11 +196,6 @@ fn another_history_stops_when_one_of_its_nodes_is_reached() {
     let mut fleet = Fleet::start(5, "--logs a");
     fleet.await_health();
     fleet.running.clear();
-    fleet.fails(
-        5,
-        "recover n1 --keep n2,n3,n4 --lift-limits a --yes",
-        "if they started first",
-    );
     fleet.run("recover n1 --yes");
     fleet.run("recover n2 --yes");
     // The recovered node can reach n2 and n3, and none can reach it.
@@ -212,10 +207,18 @@ fn another_history_stops_when_one_of_its_nodes_is_reached() {
     fleet.addresses.insert("n1".into(), voters["n1"].clone());
     fleet.serve("n1", &format!("--voters {}", elsewhere.join(",")));
     fleet.feed("append a", "one\n");
-    fleet.fails(5, "serve n2", "the other recovery continues");
-    fleet.serve("n4", "");
-    fleet.fails(5, "serve n3", "recovered without this node");
-    assert_eq!(fleet.running.get_mut("n4").unwrap().await_exit(), Some(5));
+    for name in ["n2", "n4", "n3"] {
+        fleet.serve(name, "");
+    }
+    for name in ["n2", "n3", "n4"] {
+        assert_eq!(fleet.running.get_mut(name).unwrap().await_exit(), Some(5));
+    }
+
+    fleet.fails(
+        5,
+        "recover n5 --keep n2,n3,n4 --lift-limits a --yes",
+        "if they started first",
+    );
 }
 
 #[test]

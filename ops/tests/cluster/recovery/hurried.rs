@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::BufRead;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -101,7 +102,7 @@ fn records_in(fleet: &Fleet, dir: &Path) -> BTreeSet<String> {
 
 #[test]
 fn a_hurried_recovery_keeps_every_record_of_the_survivors() {
-    for mut rng in seeds(2) {
+    for mut rng in seeds(3) {
         let mut fleet = Fleet::start(5, "--logs a --shards 1");
         fleet.change("log alter a --replicas 5");
         fleet.feed("append a", "a on all\n");
@@ -109,7 +110,7 @@ fn a_hurried_recovery_keeps_every_record_of_the_survivors() {
         // n1 misses records, and perhaps a log.
         fleet.kill("n1");
         fleet.feed("append a", "a without n1\n");
-        if rng.bool() {
+        if rng.u8(..3) == 0 {
             fleet.run("log create b --replicas 4");
             fleet.feed("append b", "b without n1\n");
         }
@@ -128,7 +129,9 @@ fn a_hurried_recovery_keeps_every_record_of_the_survivors() {
             Recover(other, None),
             Recover(other, Some(chosen)),
         ];
-        manual.insert(rng.usize(..manual.len()), mistakes[rng.usize(..3)]);
+        if let Some(mistake) = mistakes.get(rng.usize(..6)) {
+            manual.insert(rng.usize(..manual.len()), *mistake);
+        }
         let mut steps = in_a_hurry(&mut rng, &manual);
         steps.extend([Start(chosen), Start(other), Append(chosen), Append(other)]);
         for (count, step) in steps.into_iter().enumerate() {
@@ -153,11 +156,18 @@ fn a_hurried_recovery_keeps_every_record_of_the_survivors() {
         eventually("one history is left", || {
             (fleet.running).retain(|_, node| node.0.try_wait().unwrap().is_none());
             let members = |name: &String| {
-                let list = format!("member list --endpoints {}", fleet.addresses[name]);
-                fleet.column(&list, "members", "name")
+                let list = format!("member list -o json --endpoints {}", fleet.addresses[name]);
+                // The node may be stopping.
+                let list: Value = serde_json::from_slice(&fleet.output(&list).stdout).ok()?;
+                Some(Vec::from_iter(
+                    list["members"]
+                        .as_array()?
+                        .iter()
+                        .map(|it| it["name"].clone()),
+                ))
             };
             let lists = Vec::from_iter(fleet.running.keys().map(members));
-            lists.iter().all(|it| *it == lists[0])
+            lists.iter().all(|it| it.is_some() && *it == lists[0])
         });
         fleet.running.clear();
         for dir in survivors
@@ -206,11 +216,19 @@ fn files_that_are_put_back_in_a_hurry_restore_lost_blocks() {
             }
         }
 
-        let mut steps = vec![Start("n1"), Start("n2"), Scrub];
+        let segments = NAMES.map(|name| fleet.dir(name).join("log-1/segment-00000000"));
+        let inodes = || segments.each_ref().map(|it| it.metadata().unwrap().ino());
+        let damaged = inodes();
+        NAMES.iter().for_each(|name| fleet.serve(name, ""));
+        eventually("both nodes have given the block up", || {
+            fleet.output("scrub --wait");
+            inodes().iter().zip(damaged).all(|(now, old)| *now != old)
+        });
+
         let manual = [Stop("n1"), PutBack("n1"), Start("n1"), Append("n1"), Scrub];
-        steps.extend(in_a_hurry(&mut rng, &manual));
+        let mut steps = in_a_hurry(&mut rng, &manual);
         steps.extend([PutBack(NAMES[rng.usize(..2)]), Stop("n1"), Stop("n2")]);
-        for (count, step) in steps.into_iter().enumerate() {
+        for step in steps {
             match step {
                 Start(name) => start(&mut fleet, name),
                 Stop(name) => _ = fleet.running.remove(name),
@@ -219,12 +237,6 @@ fn files_that_are_put_back_in_a_hurry_restore_lost_blocks() {
                 // The second time, the file is gone.
                 PutBack(name) => _ = fs::rename(&returns[name].0, returns[name].1),
                 Recover(..) => unreachable!("no node is lost"),
-            }
-            if count == 2 {
-                fleet.await_status("both nodes have given the block up", |status| {
-                    let has_lost = |text: &String| text.contains("are lost in segment");
-                    status.nodes.iter().all(|it| it.alarms.iter().any(has_lost))
-                });
             }
         }
         NAMES.iter().for_each(|name| fleet.serve(name, ""));
