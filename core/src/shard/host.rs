@@ -18,7 +18,7 @@ use crate::frame::{Gate, Lane, v2};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
 use crate::log::block::expand::Expansion;
 use crate::log::segment::span::Usage;
-use crate::topology::{Report, Topology};
+use crate::topology::{Report, Settings, Topology};
 
 /// An input of [`Shard::step_event`].
 #[derive(Debug)]
@@ -95,6 +95,8 @@ pub enum Request {
     Refused(NodeId, String),
     /// This node has lost its history, and the shard has stopped serving. Stop the node permanently.
     Exclude(String),
+    /// An accepted loss is about to cut a replica. Keep a copy of the node's state.
+    SetAside,
     /// The readings of the peers' clocks, about once a second.
     Clocks(Box<Clocks>),
     /// This node has gained (true) or lost the leadership of a log. Only the latest change is kept.
@@ -157,7 +159,7 @@ impl Shard {
                 self.cx.deadline = self.cx.now;
             }
             Event::Learn(state) => self.peers().learn(state),
-            Event::CatalogRead(revision) => self.requests.settings_revision = revision,
+            Event::CatalogRead(revision) => self.requests.settings = Settings::Needs(revision),
             Event::CertificateExpired if !self.is_open() => {}
             Event::CertificateExpired => self.peers().report_expired_certificate(),
             Event::Rebalance => {

@@ -258,15 +258,15 @@ impl SharedFiles {
         Ok(())
     }
 
-    /// Makes a segment's file independent of shared files. Call it before the file is replaced. It goes on if a
-    /// corrupt file refuses the copy, because the replacement has the data.
-    pub fn detach<D: WriteDisk>(&self, disk: &mut D, segment: Segment) -> Result<(), D::Error> {
-        self.drop_spans(disk, segment, true)
-    }
-
-    /// Like [`detach`](Self::detach), but leaves holes in the file. A crash must not prevent its replacement.
+    /// Cancels all spans of a segment, which leaves holes in its file. Call it before the file is replaced, once a
+    /// crash can no longer prevent that.
     pub fn cancel<D: WriteDisk>(&self, disk: &mut D, segment: Segment) -> Result<(), D::Error> {
         self.drop_spans(disk, segment, false)
+    }
+
+    /// The same for a host that a crash can stop between the two steps: it copies the spans into the file first.
+    pub fn detach<D: WriteDisk>(&self, disk: &mut D, segment: Segment) -> Result<(), D::Error> {
+        self.drop_spans(disk, segment, true)
     }
 
     fn drop_spans<D: WriteDisk>(

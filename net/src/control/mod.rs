@@ -6,7 +6,8 @@
 //! | file | job |
 //! | --- | --- |
 //! | `follow` | applies the log, and compares with other nodes when there is no leader |
-//! | `lineage` | stops this node if its peers follow another recovery |
+//! | `lineage` | stops this node if another history of the cluster continues |
+//! | `set_aside` | keeps the node's state before a recovery or an accepted loss |
 //! | `publish` | stores each new topology, passes it to the shards, and reports their progress |
 //! | `access` | passes users and rights to the ports, and fetches revocations that peers announce |
 //! | `propose` | commits an entry and waits for its result |
@@ -31,6 +32,7 @@ mod lineage;
 mod propose;
 mod publish;
 mod requests;
+mod set_aside;
 mod sizes;
 mod survey;
 mod writes;
@@ -40,7 +42,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -48,7 +50,6 @@ use std::time::Duration;
 use ringwood_core::catalog::unguarded::Stamps;
 use ringwood_core::catalog::{Catalog, FollowError, Follower, Outcome, Refusal};
 use ringwood_core::id::{GroupId, NodeId, ShardId};
-use ringwood_core::lease::BACKUP_LEASE;
 use ringwood_core::shard::{ColdRead, ColdResult};
 use ringwood_core::topology::{CATALOG, Report, Settled, Topology};
 use serde_json::Value;
@@ -113,13 +114,11 @@ pub(crate) struct Shared {
     /// The shards bound the calls that are unanswered.
     pub(crate) listener: Mutex<Option<mpsc::UnboundedSender<ListenerCall>>>,
     pub(crate) archive_metrics: Arc<Mutex<crate::archive::Metrics>>,
-    /// See [`BACKUP_LEASE`].
-    is_cleaning_paused: AtomicBool,
-    /// Settings below this revision delete no records. It is `u64::MAX` until the node has read the catalog.
-    settings_revision: AtomicU64,
+    pub(crate) cleaning: clean::State,
     /// See [`LAST_BACKUP_LEASE`].
     pub(crate) last_backup: AtomicU64,
-    pub(crate) compaction: Mutex<Compaction>,
+    /// The bytes that deleting the set-aside data would free.
+    pub(crate) set_aside_size: AtomicU64,
     /// Why the thread has stopped the node.
     pub(crate) exclusion: OnceLock<String>,
 }
@@ -141,6 +140,8 @@ struct Control {
     /// After a recovery, the revision that records the position in the log; otherwise 0.
     first_usable_revision: u64,
     archive: archive::State,
+    lineage: lineage::State,
+    set_aside: set_aside::State,
     client: OnceCell<Client>,
     /// Leads to the thread of tiered storage, once that runs.
     cold_reads: OnceCell<mpsc::UnboundedSender<(ShardId, ColdRead)>>,
@@ -174,12 +175,6 @@ struct Control {
     planning: tokio::sync::Mutex<()>,
 }
 
-impl Shared {
-    fn may_clean(&self) -> bool {
-        !self.is_cleaning_paused.load(Ordering::Relaxed)
-    }
-}
-
 fn last_backup(catalog: &Catalog) -> u64 {
     let lease = catalog.leases().get(LAST_BACKUP_LEASE);
     lease.and_then(|it| it.holder.parse().ok()).unwrap_or(0)
@@ -209,10 +204,9 @@ impl ControlThread {
             clocks: NodeClocks::new(setup.identity.node),
             listener: Mutex::default(),
             archive_metrics: Arc::default(),
-            is_cleaning_paused: AtomicBool::new(false),
-            settings_revision: AtomicU64::new(u64::MAX),
+            cleaning: <_>::default(),
             last_backup: last_backup(&catalog).into(),
-            compaction: Mutex::default(),
+            set_aside_size: AtomicU64::new(0),
             exclusion: OnceLock::new(),
         });
         let control = Control::new(setup, Arc::clone(&shared), catalog);
@@ -259,6 +253,8 @@ impl Control {
             shared,
             client: OnceCell::new(),
             archive: <_>::default(),
+            lineage: <_>::default(),
+            set_aside: <_>::default(),
             cold_reads: OnceCell::new(),
             changed: watch::Sender::default(),
             handovers: watch::Sender::default(),
@@ -301,6 +297,14 @@ impl Control {
                 }
                 ShardEvent::Excluded(reason) => {
                     self.exclude(reason).await;
+                    continue;
+                }
+                ShardEvent::Refused(peer) => {
+                    self.on_refused(peer);
+                    continue;
+                }
+                ShardEvent::SetAside => {
+                    self.set_aside_for_loss().await;
                     continue;
                 }
                 ShardEvent::AskElections(nodes, reply) => {
@@ -349,7 +353,6 @@ impl Control {
             tokio::join!(
                 self.follow(),
                 self.compare(),
-                self.watch_lineage(),
                 self.ask_for_time(),
                 self.fetch_revocations(),
                 self.report(),
@@ -365,6 +368,8 @@ impl Control {
             self.confirm_settings(),
             self.publish(),
             self.warn_of_settings(),
+            self.watch_lineage(),
+            self.measure_set_aside(),
             use_log
         );
     }
@@ -399,8 +404,7 @@ impl Control {
         self.stamps
             .borrow_mut()
             .record(self.catalog().stamp(clock::now()));
-        let is_paused = self.catalog().leases().get(BACKUP_LEASE).is_some();
-        (self.shared.is_cleaning_paused).store(is_paused, Ordering::Relaxed);
+        self.shared.cleaning.follow(&self.catalog());
         (self.shared.last_backup).store(last_backup(&self.catalog()), Ordering::Relaxed);
         let handovers = self.catalog().leases().handovers();
         self.handovers

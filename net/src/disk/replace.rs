@@ -10,14 +10,17 @@ use ringwood_core::shared::SharedFiles;
 use rustix::fs::{AtFlags, OFlags};
 
 use super::segments::{REPLACEMENT, numbers, relative_path};
-use super::{Directory, DiskError, Packs, log_name, open_directory, sync_directory, sync_file};
+use super::{
+    Directory, DiskError, Packs, log_name, mark_set_aside, open_directory, sync_directory,
+    sync_file,
+};
 
 /// Suffix of the second name.
 const COMPLETE: &str = ".complete";
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl Directory {
-    /// Makes a segment's replacement file the segment. `keeps_old` is as for `replace_segment`.
+    /// Makes a segment's replacement file the segment. With `keeps_old`, the old one is set aside.
     #[doc(hidden)]
     pub fn install_replacement(
         &self,
@@ -26,10 +29,16 @@ impl Directory {
         keeps_old: bool,
     ) -> Result<(), DiskError> {
         packs.unpack(self, segment)?;
+        let mut entry = None;
         if keeps_old {
-            shared.detach(&mut self.shared(), segment)?;
-            return self.replace_segment(segment.0, segment.1, true);
+            entry = Some(self.set_aside_segment(segment, &shared.load(&self.shared(), segment)?)?);
         }
+        let result = self.swap(shared, segment);
+        entry.inspect(|it| mark_set_aside(it));
+        result
+    }
+
+    fn swap(&self, shared: &SharedFiles, segment: Segment) -> Result<(), DiskError> {
         let marked = self.mark_complete(segment);
         if let Err(error) = marked.and_then(|()| shared.cancel(&mut self.shared(), segment)) {
             // The old file goes on growing, so no start may take the new one.
