@@ -1,13 +1,17 @@
 //! What the cache must know of the memory around it: how much the machine and the cgroups have left, and whether
 //! replies hold memory that it needs.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ringwood_core::id::Nanos;
+use ringwood_core::log::arena::Region;
 
 use crate::clock;
+use crate::threading::lock;
 
 /// The cache leaves this part of the machine, and of each cgroup, free.
 const FREE_PART: usize = 10;
@@ -17,6 +21,41 @@ pub(crate) const STALL: Nanos = Nanos::from_millis(100);
 
 /// Until then, a cache of this process needs memory back. A reply may hold the memory of any shard.
 static WANTED_UNTIL: AtomicU64 = AtomicU64::new(0);
+
+/// The start and end of the slabs that this process's caches are known to have.
+static SLABS: Mutex<BTreeMap<usize, usize>> = Mutex::new(BTreeMap::new());
+
+/// One cache's entries in [`SLABS`].
+#[derive(Debug, Default)]
+pub(crate) struct Slabs(BTreeSet<usize>);
+
+impl Slabs {
+    pub(crate) fn add(&mut self, slab: Region) {
+        self.0.insert(slab.address);
+        lock(&SLABS).insert(slab.address, slab.address + slab.size);
+    }
+
+    pub(crate) fn remove(&mut self, slab: Region) {
+        self.0.remove(&slab.address);
+        lock(&SLABS).remove(&slab.address);
+    }
+}
+
+impl Drop for Slabs {
+    fn drop(&mut self) {
+        lock(&SLABS).retain(|it, _| !self.0.contains(it));
+    }
+}
+
+/// How many of these bytes are in a cache, which accounts for them.
+pub fn cached_size<'a>(slices: impl Iterator<Item = &'a [u8]>) -> usize {
+    let slabs = lock(&SLABS);
+    let is_cached = |it: &&[u8]| {
+        let address = it.as_ptr().addr();
+        (slabs.range(..=address).next_back()).is_some_and(|(_, end)| address < *end)
+    };
+    slices.filter(is_cached).map(<[u8]>::len).sum()
+}
 
 pub(crate) fn want_back(now: Nanos) {
     WANTED_UNTIL.store(now.0 + 2 * STALL.0, Ordering::Relaxed);

@@ -36,6 +36,7 @@ pub(crate) struct Buffers {
     pub(super) tasks: VecDeque<Task>,
     /// The write buffers that the worker has got.
     regions: Vec<Region>,
+    pub(super) slabs: memory::Slabs,
     /// The size of the whole node's cache, and the node's shards.
     cache_size: usize,
     shard_count: usize,
@@ -62,6 +63,7 @@ impl Buffers {
             worker: Worker::start("buffers", PENDING_COUNT_MAX, waker, work)?,
             tasks: VecDeque::new(),
             regions: Vec::new(),
+            slabs: memory::Slabs::default(),
             cache_size: memory::slab_count_max()
                 .map_or(cache_size, |it| cache_size.min(it * ARENA_SIZE)),
             shard_count: 1,
@@ -95,6 +97,7 @@ impl EventLoop {
         while let Some(done) = self.buffers.worker.take() {
             match done {
                 Done::Populated(region) => {
+                    self.buffers.slabs.add(region);
                     if let Some(why) = self.ring.register_one(region) {
                         let text = format!(
                             "io_uring: RegisteredBuffers is not used for all writes: {why}"
@@ -102,7 +105,10 @@ impl EventLoop {
                         self.notices.report(text);
                     }
                 }
-                Done::Allocated(slab) => self.tell(now, Event::Slab(slab)),
+                Done::Allocated(slab) => {
+                    self.buffers.slabs.add(slab.region());
+                    self.tell(now, Event::Slab(slab));
+                }
                 Done::Freed => {}
                 Done::Checked(headroom) => {
                     self.buffers.check_at = Some(now.after(CHECK_INTERVAL));

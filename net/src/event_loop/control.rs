@@ -300,7 +300,10 @@ impl EventLoop {
             Request::ColdRead(it) => self.tell(now, Event::ColdRead(&it, ColdResult::Unavailable)),
             Request::Imported(result) => _ = link.imports.pop_front().map(|it| it.send(result)),
             Request::AllocateSlab(size) => self.buffers.tasks.push_back(Task::Allocate(size)),
-            Request::FreeSlab(slab) => self.buffers.tasks.push_back(Task::Free(slab)),
+            Request::FreeSlab(slab) => {
+                self.buffers.slabs.remove(slab.region());
+                self.buffers.tasks.push_back(Task::Free(slab));
+            }
             Request::CheckFiles(check) => self.files.checker.submit((*check, link.shard)),
             Request::Share(share) => self.share(now, share),
             Request::Report(report) => link.send(ShardEvent::Report(link.shard, report)),

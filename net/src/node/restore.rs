@@ -102,8 +102,8 @@ impl Restore {
         first_offset: u64,
         size: u64,
     ) -> Result<LogRestore<'_>, DiskError> {
-        let logs = &self.node.catalog.topology().logs;
-        let log = &logs[&group];
+        let topology = self.node.catalog.topology();
+        let log = &topology.logs[&group];
         let header = SegmentHeader {
             cluster: self.node.identity.cluster,
             node_tag: self.tag(log.shard),
@@ -124,7 +124,13 @@ impl Restore {
                 group,
                 active: None,
             },
-            image: LogImage::new(header, log.voters.clone(), segment_size, logs.len()),
+            image: LogImage::new(
+                header,
+                log.voters.clone(),
+                segment_size,
+                topology.logs.len(),
+                topology.level,
+            ),
             kept: log.is_kept().then(Restoration::default),
             checkpoints: &mut self.checkpoints[usize::from(log.shard.0)],
         })

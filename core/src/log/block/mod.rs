@@ -451,6 +451,24 @@ impl<'a> Block<'a> {
         Ok(Self::checked(header, bytes.ok_or(BlockError::Truncated)?))
     }
 
+    /// The highest time mark of its own records.
+    pub(crate) fn own_time_mark(&self) -> u32 {
+        let (attributes, batch, stub) = (true, true, true);
+        let appends = self.appends().filter(|_| self.time_mark() > 0);
+        let marks = appends.map(|it| {
+            check_payload(
+                &it.header,
+                it.payload,
+                Allowed {
+                    attributes,
+                    batch,
+                    stub,
+                },
+            )
+        });
+        marks.map(|it| it.unwrap_or(u32::MAX)).max().unwrap_or(0)
+    }
+
     /// Another view of bytes that have passed [`Block::check`] with this header.
     pub(crate) fn checked(header: BlockHeader, bytes: &'a [u8]) -> Self {
         assert_eq!(bytes.len(), header.size as usize);

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::rebuild::{base_of, entry_of};
 use crate::id::{Epoch, GroupId, Index, NodeId, Offset, ProducerId, Term};
-use crate::limits::SECTOR_SIZE;
+use crate::limits::{CATCH_UP_SIZE, SECTOR_SIZE};
 use crate::log::block::builder::{BlockBuilder, BlockStart, block_size};
 use crate::log::block::message::Message;
 use crate::log::block::{AppendHeader, Block, BlockKind, opaque_append, trim_append};
@@ -18,7 +18,9 @@ use crate::log::segment::{SegmentHeader, SegmentState};
 use crate::log::state::log_state::Change;
 use crate::log::state::producers::Producers;
 use crate::log::state::transactions::{OpenTransaction, Step, Ticket};
-use crate::log::{Base, HardState, Journal, Store};
+use crate::log::time_index::TimeIndexWriter;
+use crate::log::{Base, Entry, HardState, Journal, Store};
+use crate::topology::Level;
 
 /// Producers in all checkpoints of a shard. With 200 bytes each, they take under 24 MiB.
 const PRODUCER_COUNT_MAX: usize = 120_000;
@@ -46,6 +48,8 @@ pub struct LogImage {
     voters: Vec<NodeId>,
     producers: Producers,
     last: Base,
+    /// `None` if nodes of the cluster's level may not know index blocks.
+    time_index: Option<TimeIndexWriter>,
     /// The last one is of the active segment.
     parts: Vec<SegmentPart>,
 }
@@ -59,6 +63,7 @@ impl LogImage {
         voters: Vec<NodeId>,
         segment_size_max: u64,
         log_count: usize,
+        level: Level,
     ) -> Self {
         // Index 1 and segment 0 start at offset 0. Other logs continue after a block that no replica has.
         let skipped = u32::from(header.first_offset.0 > 0);
@@ -82,6 +87,7 @@ impl LogImage {
             voters,
             producers,
             last,
+            time_index: (level >= Level::V3).then(TimeIndexWriter::default),
             parts: Vec::new(),
         }
     }
@@ -89,6 +95,7 @@ impl LogImage {
     /// Adds the block that starts at the log's end.
     pub fn push(&mut self, block: &Block<'_>) {
         assert_eq!(block.header().first_offset, self.last.next_offset);
+        self.index_times(block);
         let size = u64::from(block.header().size);
         if self.footer.is_some() && self.size() + size > self.segment_size_max {
             self.seal_segment();
@@ -104,6 +111,27 @@ impl LogImage {
         let footer = self.footer.as_mut().expect("a segment has begun");
         footer.push(&entry_of(block.header()), index, position, self.last.term);
         self.last = base_of(block.header());
+    }
+
+    /// Adds an index block before this block, if a leader would.
+    fn index_times(&mut self, block: &Block<'_>) {
+        let Some(mut writer) = self.time_index.take() else {
+            return;
+        };
+        // All blocks are committed, so their terms do not matter.
+        let entry = Entry {
+            term: Term(1),
+            ..entry_of(block.header())
+        };
+        if entry.record_count > 0
+            && block.stub().is_none()
+            && writer.is_due(CATCH_UP_SIZE, entry.term, entry.first_offset.0)
+            && let Some(payload) = writer.close_interval(self.producers.state().time)
+        {
+            self.push_append(BlockKind::Configuration, &opaque_append(&payload), &payload);
+        }
+        writer.on_block(&entry, block.own_time_mark());
+        self.time_index = Some(writer);
     }
 
     /// Adds one append of these records.

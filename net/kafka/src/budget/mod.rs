@@ -3,6 +3,7 @@
 
 pub(crate) mod throttle;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,8 +12,9 @@ use std::time::Duration;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::READER_PATIENCE;
 use ringwood_core::line::{Claim, Line};
+use ringwood_net::memory::wanted_back;
 use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::lock;
 
@@ -139,7 +141,11 @@ impl Budget {
 
     /// Ends when the consumer of a response must be disconnected: it has stopped reading, others wait for its share,
     /// and such responses hold more than their part of the memory. `progress` changes whenever it reads.
-    pub(crate) async fn eviction<T: Eq>(&self, response: &Charge, progress: impl Fn() -> T) {
+    pub(crate) async fn eviction<T: Eq>(
+        &self,
+        response: &RefCell<Charge>,
+        progress: impl Fn() -> T,
+    ) {
         let mut charge = self.stalled.charge(&Owner::Anonymous, 0);
         // Until then, the socket's buffers fill.
         sleep(STALL_CHECK_INTERVAL).await;
@@ -151,11 +157,34 @@ impl Budget {
             if std::mem::replace(&mut seen, progress()) != seen {
                 (stall, stall_timeout) = (Duration::ZERO, PAUSE_MAX);
             }
+            let response = response.borrow();
             charge.set(response.size * usize::from(stall >= stall_timeout));
             let has_line = || !lock(&response.pool.usage).line.is_empty();
             if stall >= stall_timeout && charge.free() == 0 && has_line() {
                 return;
             }
+        }
+    }
+
+    /// Runs while a response is being written, and ends when its rest must be copied. A slow response is not charged
+    /// for what it has in a cache, until the cache wants that back. `None` if there was no room for the copy in time.
+    pub(crate) async fn borrow_from_cache(
+        &self,
+        charge: &RefCell<Charge>,
+        cached_size: &dyn Fn() -> usize,
+        timeout: Duration,
+    ) -> Option<()> {
+        sleep(PROBE_DELAY).await;
+        let (size, cached_size) = (charge.borrow().size, cached_size());
+        charge.borrow_mut().set(size.saturating_sub(cached_size));
+        let mut refused_at = None;
+        loop {
+            wanted_back().await;
+            if cached_size == 0 || self.allows_waiting(&charge.borrow()) {
+                charge.borrow_mut().set(size);
+                return Some(());
+            }
+            (refused_at.get_or_insert_with(Instant::now).elapsed() < timeout).then_some(())?;
         }
     }
 
@@ -443,7 +472,7 @@ mod tests {
             )
         };
         let mut stalled = budget.records.charge(&owner, 64 * MIB);
-        let start = tokio::time::Instant::now();
+        let start = Instant::now();
         assert!(turn(0, false).await.is_none());
         assert!(start.elapsed() >= PROBE_DELAY);
         assert!(lock(&budget.records.usage).line.is_empty());

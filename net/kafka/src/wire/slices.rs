@@ -3,9 +3,9 @@
 use std::cell::Cell;
 use std::io::{self, IoSlice};
 use std::ops::Range;
-use std::pin::pin;
 
 use bytes::Bytes;
+use ringwood_net::memory::cached_size;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 /// Fewer encoded bytes cost less to copy than to pass to the kernel.
@@ -90,14 +90,21 @@ impl Slices {
         all
     }
 
-    /// Once `stalled` ends, the rest is written from a copy, and the shared slices are dropped.
+    /// The part of [`memory_size`](Self::memory_size) that is in a cache.
+    fn cached_size(&self) -> usize {
+        cached_size(self.shared.iter().map(|it| &it.1[..]))
+    }
+
+    /// Once `stalled` ends, the rest is written from a copy, and the shared slices are dropped. It gets a function
+    /// that counts the bytes which belong to a cache.
     pub(crate) async fn write(
         self,
         writer: &mut (impl AsyncWrite + Unpin),
-        stalled: impl Future,
+        stalled: impl AsyncFnOnce(&dyn Fn() -> usize) -> io::Result<()>,
         written_size: &Cell<usize>,
     ) -> io::Result<()> {
-        let (mut all, mut stalled) = (self.io_slices(), pin!(stalled));
+        let (mut all, cached_size) = (self.io_slices(), || self.cached_size());
+        let mut stalled = Box::pin(stalled(&cached_size));
         let count = |size: usize| {
             written_size.update(|it| it + size);
             (size > 0).then_some(size).ok_or(io::ErrorKind::WriteZero)
@@ -108,12 +115,12 @@ impl Slices {
             let size = tokio::select! {
                 biased;
                 size = writer.write_vectored(first) => size?,
-                _ = &mut stalled => break,
+                result = &mut stalled => { result?; break }
             };
             IoSlice::advance_slices(&mut rest, count(size)?);
         }
         let copy = Vec::from_iter(rest.iter().map(|it| &**it)).concat();
-        drop(all);
+        drop((all, stalled));
         drop(self);
         let mut rest = &copy[..];
         while !rest.is_empty() {

@@ -150,23 +150,38 @@ fn hundreds_of_consumers_that_stop_reading_delay_no_replay() {
     let http = unused_address();
     let brokers = Brokers::start(1, &format!("--http {http}"));
     let mut raw = brokers.connect("n1");
-    raw.create("t", 1, 1, &[]);
+    raw.create("t", 2, 1, &[]);
     for _ in 0..8 {
         raw.produce("t", 0, record(vec![7; 1_000_000]));
     }
-    let mut stalled =
-        Vec::from_iter((0..200).map(|_| Raw::connect_with_small_buffers(&brokers.addresses["n1"])));
-    for raw in &mut stalled {
-        raw.send(12, &fetch("t", &[0], 1 << 20));
-    }
-    let used = || scrape(&http)["kafka_memory_bytes{for=\"records\"}"];
-    eventually("the share is used up", || used() > 60e6);
+    (brokers.fleet).run("append t-1 --count 2 --size 1000000");
+    let stall = |partition| {
+        let mut request = fetch("t", &[0], 1 << 20);
+        request.topics[0].partitions[0].partition = partition;
+        let connect = |_| Raw::connect_with_small_buffers(&brokers.addresses["n1"]);
+        let mut stalled = Vec::from_iter((0..200).map(connect));
+        stalled.iter_mut().for_each(|it| _ = it.send(12, &request));
+        stalled
+    };
+    let metric = |name: &str| scrape(&http)[name];
+    // Stored batches stay in the cache, so they take none of the listener's memory.
+    let _borrowing = stall(0);
+    eventually("all have their responses", || {
+        metric("kafka_fetched_bytes_total{path=\"shared\"}") > 190e6
+    });
+    assert_eq!(metric("kafka_stalled_consumers_total") as u64, 0);
+
+    // Native records are encoded for each consumer.
+    let _holding = stall(1);
+    eventually("the share is used up", || {
+        metric("kafka_memory_bytes{for=\"records\"}") > 60e6
+    });
     let mut request = fetch("t", &[0], 1 << 20);
     while request.topics[0].partitions[0].fetch_offset < 8 {
         consume(&mut raw, &mut request);
     }
     // The share holds 64 responses. The replay has not waited for further ones to be disconnected.
-    assert!(scrape(&http)["kafka_stalled_consumers_total"] < 100.0);
+    assert!(metric("kafka_stalled_consumers_total") < 100.0);
 }
 
 #[test]

@@ -5,7 +5,8 @@ mod consumer;
 mod enlist;
 mod incoming;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,7 +16,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, BrokerId};
 use kafka_protocol::protocol::StrBytes;
-use ringwood_net::memory::wanted_back;
 use ringwood_net::security::handshake_failure;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
@@ -487,7 +487,12 @@ impl Connection<'_> {
             count();
             charge.set(frame.memory_size() + frame.copied.capacity() - frame.copied.len());
             let (size, written_size) = (frame.len(), Cell::new(0));
-            let write = frame.write(&mut writer, wanted_back(), &written_size);
+            let charge = RefCell::new(charge);
+            let stalled = async |cached_size: &dyn Fn() -> usize| {
+                let lent = budget.borrow_from_cache(&charge, cached_size, TRANSFER_TIMEOUT);
+                lent.await.ok_or_else(|| ErrorKind::TimedOut.into())
+            };
+            let write = frame.write(&mut writer, stalled, &written_size);
             let progress = || (written_size.get(), incoming.unsent_size());
             tokio::select! {
                 biased;
@@ -576,7 +581,7 @@ async fn read_exact(reader: impl AsyncRead + Unpin, size: usize) -> std::io::Res
     let (mut reader, mut bytes) = (reader.take(size as u64), Vec::with_capacity(size));
     while bytes.len() < size {
         if reader.read_buf(&mut bytes).await? == 0 {
-            return Err(std::io::ErrorKind::UnexpectedEof.into());
+            return Err(ErrorKind::UnexpectedEof.into());
         }
     }
     Ok(bytes.into())
