@@ -330,7 +330,8 @@ fn an_object_costs_one_confirmation_and_one_read_while_the_local_limit_passes_th
 fn records_leave_the_disks_once_a_majority_of_each_voter_set_finds_their_object() {
     let head = extend(&mut Store::default(), None, 0);
     // The voters, the nodes that find the object, how many are asked, and the result. Node 1 leads.
-    let cases: [([&[u64]; 2], &[u64], usize, bool); 6] = [
+    type Nodes = &'static [u64];
+    let cases: [([Nodes; 2], Nodes, usize, bool); 6] = [
         ([&[1], &[]], &[], 0, true),
         ([&[1, 2, 3], &[]], &[2, 3], 1, true),
         ([&[1, 2, 3], &[]], &[2], 2, true),

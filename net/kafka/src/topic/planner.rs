@@ -106,8 +106,7 @@ impl Planner {
         Ok(self.with_settings(change, &none, settings))
     }
 
-    /// Changes the settings of the topic with these logs, and their replicas if a count is given. A partition that
-    /// differs from the first also gets the settings that do not change.
+    /// Changes the settings of the topic with these logs, and their replicas if a count is given.
     #[must_use]
     pub fn alter(
         self,
@@ -116,7 +115,7 @@ impl Planner {
         old: &Settings,
         new: &Settings,
     ) -> Change {
-        let change = Change::AlterLogs(logs, options(old, new, replicas).follow_first());
+        let change = Change::AlterLogs(logs, options(old, new, replicas));
         self.with_settings(change, old, new)
     }
 

@@ -267,11 +267,9 @@ fn extent_lines(file: &OpenFile, extent: Range<u64>, records: bool) -> Vec<Line>
             }
         };
         lines.push(block_line(at, block.header()));
-        lines.extend(
-            records
-                .then(|| record_lines(at, 1, rest))
-                .unwrap_or_default(),
-        );
+        if records {
+            lines.extend(record_lines(at, 1, rest));
+        }
         done += block.bytes().len();
     }
     lines

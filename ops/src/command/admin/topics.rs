@@ -6,7 +6,7 @@ use std::ops::Range;
 use ringwood_core::catalog::in_sync_warning;
 use ringwood_kafka::topic::{self, Edit, Planner, Replicas, Topic};
 use ringwood_net::client::Client;
-use ringwood_net::client::admin::{Change, Overview, Plan};
+use ringwood_net::client::admin::{Change, LogView, Overview, Plan};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
 use ringwood_ops::cli::output::{self, Wide};
@@ -244,16 +244,38 @@ async fn alter(client: &Client, args: Alter, global: &Global) -> Result<Exit, Fa
     let new = edit(planner, old.clone(), &edits)?;
     let replicas = args.replicas.map(|factor| planner.replicas(factor));
     let replicas = replicas.transpose().map_err(invalid)?;
-    let change = planner.alter(topic.logs(), replicas, &old, &new);
+    let mut change = planner.alter(topic.logs(), replicas, &old, &new);
+    if let Change::AlterLogs(_, options) | Change::AlterTopic(_, options, _) = &mut change {
+        *options = options.follow_first();
+    }
     let mut plan = plan(client, &change, format!("alter topic {}", topic.name)).await?;
     add_steps(&mut plan, &old, &new);
     let voters = replicas.map_or(topic.partitions[0].voters.len(), |it| it.count);
     plan.warnings.extend(in_sync_warning(&new, voters));
-    let ask = replicas.map_or(Ask::OnTerminal, |_| Ask::Always);
+    let first = topic.partitions[0];
+    let at_risk = topic.partitions.iter().filter(|it| keeps_more(it, first));
+    let at_risk = Vec::from_iter(at_risk.map(|it| &*it.name)).join(", ");
+    plan.warnings.extend((!at_risk.is_empty()).then(|| {
+        format!("the topic's retention or compaction can delete records that {at_risk} would keep")
+    }));
+    let ask = match replicas.is_none() && at_risk.is_empty() {
+        true => Ask::OnTerminal,
+        false => Ask::Always,
+    };
     let done = async { Ok(()) };
     args.flags
         .commit(client, change, plan, ask, global, done)
         .await
+}
+
+/// Whether a partition would lose records with the settings of the first.
+fn keeps_more(log: &LogView, first: &LogView) -> bool {
+    let limits = |it: &LogView| {
+        let retention = it.retention.unwrap_or_default();
+        [retention.seconds, retention.bytes].map(|it| it.unwrap_or(u64::MAX))
+    };
+    (limits(log).iter().zip(limits(first))).any(|(own, limit)| *own > limit)
+        || first.compaction.is_on() && log.compaction != first.compaction
 }
 
 async fn grow(

@@ -54,7 +54,10 @@ fn a_recreated_or_altered_partition_gets_the_settings_of_its_topic() {
     ] {
         assert!(text.contains(part), "{text}");
     }
-    let plan = fleet.run("topic alter t");
+    // The change would delete records.
+    assert!(!fleet.succeeds("topic alter t -c max.message.bytes=2MiB"));
+    let plan = fleet.run("topic alter t --yes");
+    assert!(plan.contains("records that t-1, t-2 would keep"), "{plan}");
     assert!(plan.contains("the settings of t-0"), "{plan}");
     assert_eq!(fleet.json("topic describe t")["warnings"], json!([]));
     fleet.run("log delete t-0 --yes");

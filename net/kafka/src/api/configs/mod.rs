@@ -176,6 +176,9 @@ pub(crate) async fn alter_configs(
             };
             let planner = cluster.planner();
             let new = planner.edit(base, &edits)?;
+            if new == old {
+                return Ok(());
+            }
             let change = planner.alter(cluster.logs_of(&name)?, None, &old, &new);
             cluster.change(user, &change, is_dry_run).await
         };
