@@ -3,15 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ringwood_core::id::Nanos;
 use ringwood_core::log::arena::Region;
 
 use crate::clock;
-use crate::threading::lock;
 
 /// The cache leaves this part of the machine, and of each cgroup, free.
 const FREE_PART: usize = 10;
@@ -25,6 +24,10 @@ static WANTED_UNTIL: AtomicU64 = AtomicU64::new(0);
 /// The start and end of the slabs that this process's caches are known to have.
 static SLABS: Mutex<BTreeMap<usize, usize>> = Mutex::new(BTreeMap::new());
 
+fn slabs() -> MutexGuard<'static, BTreeMap<usize, usize>> {
+    SLABS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// One cache's entries in [`SLABS`].
 #[derive(Debug, Default)]
 pub(crate) struct Slabs(BTreeSet<usize>);
@@ -32,27 +35,27 @@ pub(crate) struct Slabs(BTreeSet<usize>);
 impl Slabs {
     pub(crate) fn add(&mut self, slab: Region) {
         self.0.insert(slab.address);
-        lock(&SLABS).insert(slab.address, slab.address + slab.size);
+        slabs().insert(slab.address, slab.address + slab.size);
     }
 
     pub(crate) fn remove(&mut self, slab: Region) {
         self.0.remove(&slab.address);
-        lock(&SLABS).remove(&slab.address);
+        slabs().remove(&slab.address);
     }
 }
 
 impl Drop for Slabs {
     fn drop(&mut self) {
-        lock(&SLABS).retain(|it, _| !self.0.contains(it));
+        slabs().retain(|it, _| !self.0.contains(it));
     }
 }
 
 /// How many of these bytes are in a cache, which accounts for them.
 pub fn cached_size<'a>(slices: impl Iterator<Item = &'a [u8]>) -> usize {
-    let slabs = lock(&SLABS);
+    let known = slabs();
     let is_cached = |it: &&[u8]| {
         let address = it.as_ptr().addr();
-        (slabs.range(..=address).next_back()).is_some_and(|(_, end)| address < *end)
+        (known.range(..=address).next_back()).is_some_and(|(_, end)| address < *end)
     };
     slices.filter(is_cached).map(<[u8]>::len).sum()
 }

@@ -14,6 +14,8 @@ use rustix::fs::{FallocateFlags, fallocate};
 use super::restore::replace_durably;
 use super::shards::FORMAT_CATALOG;
 use super::{ConfigError, Founding, keep_owner};
+use super::{IDENTITY_COPY_FILE, IDENTITY_FILE, Identity};
+use crate::disk::check::read_uncached;
 use crate::disk::{Directory, DiskError};
 
 /// The two files.
@@ -44,6 +46,21 @@ pub fn damaged_catalog_files(dir: &Path) -> impl Iterator<Item = &'static str> {
     CATALOG_FILES
         .into_iter()
         .filter(move |name| is_needed && !is_intact(*name))
+}
+
+/// The identity and the catalog, if both copies are damaged. A start restores one copy from the other.
+pub(crate) fn lost_node_files(dir: &Path) -> std::io::Result<Vec<&'static str>> {
+    let identities = [IDENTITY_FILE, IDENTITY_COPY_FILE];
+    for name in identities.into_iter().chain(CATALOG_FILES) {
+        read_uncached(&dir.join(name))?;
+    }
+    let lacks_identity = (identities.iter()).all(|name| Identity::read_file(dir, name).is_err());
+    let lacks_catalog = damaged_catalog_files(dir).count() == CATALOG_FILES.len();
+    let lost = [
+        lacks_identity.then_some(IDENTITY_FILE),
+        lacks_catalog.then_some(CATALOG_FILES[0]),
+    ];
+    Ok(lost.into_iter().flatten().collect())
 }
 
 /// Makes both copies durable.

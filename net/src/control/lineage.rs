@@ -1,7 +1,7 @@
 //! Finds other histories of the cluster, and stops this node if [`Catalog::check_lineage`] says so.
 //!
-//! A recovered node asks each member until it has joined, and the nodes that were shut out for ever. Any node asks a
-//! peer that refuses its links. A node that must stop tells its own members first, which may not reach the other side.
+//! A recovered node asks each member until it has joined, and the nodes that were shut out for ever. It also asks its members
+//! in turn, since one may be recovered again from an earlier state. Any node asks a peer that refuses its links. A node that must stop tells its own members first, which may not reach the other side.
 //!
 //! [`Catalog::check_lineage`]: ringwood_core::catalog::Catalog::check_lineage
 
@@ -72,16 +72,15 @@ impl Control {
 
     async fn keep_asking(&self) {
         let (unconfirmed, mut era) = (&self.lineage.unconfirmed, 0);
-        loop {
+        for turn in self.me().0 as u32 as usize.. {
             self.until(|| {
                 let catalog = self.catalog();
-                let has_targets =
-                    !catalog.former_nodes().is_empty() || !unconfirmed.borrow().is_empty();
-                !catalog.is_detached() && (has_targets || catalog.era() != era)
+                !catalog.is_detached() && (catalog.era() > 0 || !unconfirmed.borrow().is_empty())
             })
             .await;
             let mut nodes = self.all_nodes();
-            let (asked, is_new) = (unconfirmed.take(), self.catalog().era() != era);
+            let (mut asked, is_new) = (unconfirmed.take(), self.catalog().era() != era);
+            asked.extend(nodes.get(turn % nodes.len().max(1)));
             nodes.retain(|it| is_new || asked.contains(it));
             era = self.catalog().era();
             let open = self.ask_lineage(nodes).await;

@@ -6,7 +6,6 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use ringwood_core::id::ShardId;
 use ringwood_core::log::persist::PersistRecord;
 use ringwood_core::log::pins::PinsFile;
 use ringwood_core::log::recovery::{self, DiskFault, Finding, RecoveryError};
@@ -17,9 +16,6 @@ use rustix::fs::{Advice, Mode, OFlags};
 
 use super::overlay::packs::ignore_loss;
 use super::{Directory, PERSIST_FILE, PINS_FILE, Packs, journal_name, shared_path};
-use crate::config::{
-    CATALOG_FILES, IDENTITY_COPY_FILE, IDENTITY_FILE, Identity, damaged_catalog_files,
-};
 use crate::ring::Waker;
 use crate::threading::Worker;
 
@@ -31,16 +27,28 @@ pub(super) fn open_uncached(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
+/// `None` if the file is missing or unreadable.
+pub(crate) fn read_uncached(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let mut bytes = Vec::new();
+    match open_uncached(path).and_then(|mut it| io::Read::read_to_end(&mut it, &mut bytes)) {
+        Ok(_) => Ok(Some(bytes)),
+        Err(error) => ignore_loss(error).map(|()| None),
+    }
+}
+
+/// Names the lost files of a node's directory that belong to no shard.
+pub(crate) type NodeCheck = fn(&Path) -> io::Result<Vec<&'static str>>;
+
 /// Starts a shard's worker for checks.
 pub(super) fn start(
     directory: &Arc<Directory>,
     packs: &Arc<Packs>,
     shared: &Arc<SharedFiles>,
     waker: Waker,
-) -> io::Result<Worker<(FileCheck, ShardId), Option<FileReport>>> {
+) -> io::Result<Worker<(FileCheck, Option<NodeCheck>), Option<FileReport>>> {
     let (directory, packs, shared) = (Arc::clone(directory), Arc::clone(packs), Arc::clone(shared));
-    Worker::start("check", 1, waker, move |(request, shard)| {
-        check(&directory, (&packs, &shared), &request, shard == ShardId(0))
+    Worker::start("check", 1, waker, move |(request, node)| {
+        check(&directory, (&packs, &shared), &request, node)
     })
 }
 
@@ -49,7 +57,7 @@ fn check(
     directory: &Directory,
     (packs, shared): (&Packs, &SharedFiles),
     check: &FileCheck,
-    has_node_files: bool,
+    node: Option<NodeCheck>,
 ) -> Option<FileReport> {
     let is_verified = check.occasion == Occasion::AfterScrub;
     let found = (shared.repair(&mut directory.shared(), &check.covered, is_verified)).ok()?;
@@ -58,7 +66,7 @@ fn check(
     if check.occasion != Occasion::Start {
         damaged.extend(packs.check(directory).ok()?);
         // A write in progress looks like damage, but not like the same damage twice.
-        let find = || damaged_files(&directory.path, check, has_node_files).ok();
+        let find = || damaged_files(&directory.path, check, node).ok();
         let first = find()?;
         let again = if first.is_empty() {
             Vec::new()
@@ -81,35 +89,14 @@ fn check(
 fn damaged_files(
     dir: &Path,
     check: &FileCheck,
-    has_node_files: bool,
+    node: Option<NodeCheck>,
 ) -> io::Result<Vec<(String, u64)>> {
-    // `None` if the file is missing or unreadable.
-    let read = |name: &str| {
-        let mut bytes = Vec::new();
-        match open_uncached(&dir.join(name))
-            .and_then(|mut it| io::Read::read_to_end(&mut it, &mut bytes))
-        {
-            Ok(_) => Ok(Some(bytes)),
-            Err(error) => ignore_loss(error).map(|()| None),
-        }
-    };
+    let read = |name: &str| read_uncached(&dir.join(name));
     let mut names = Vec::new();
     if read(PINS_FILE)?.is_none_or(|it| PinsFile::read(&it, check.node_tag, Vec::new()).is_err()) {
         names.push(PINS_FILE);
     }
-    if has_node_files {
-        // A start restores one copy of each from the other.
-        let identities = [IDENTITY_FILE, IDENTITY_COPY_FILE];
-        for name in identities.into_iter().chain(CATALOG_FILES) {
-            read(name)?;
-        }
-        if (identities.iter()).all(|name| Identity::read_file(dir, name).is_err()) {
-            names.push(IDENTITY_FILE);
-        }
-        if damaged_catalog_files(dir).count() == CATALOG_FILES.len() {
-            names.push(CATALOG_FILES[0]);
-        }
-    }
+    names.extend(node.map_or(Ok(Vec::new()), |it| it(dir))?);
     let mut damaged = Vec::from_iter(names.into_iter().map(|it| (it.to_owned(), 0)));
     if check.has_sole_replica {
         let record = read(PERSIST_FILE)?.unwrap_or_default();

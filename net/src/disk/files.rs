@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ringwood_core::id::{GroupId, Nanos, ShardId};
+use ringwood_core::id::{GroupId, Nanos};
 use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SECTOR_SIZE, SEGMENT_OPEN_MAX};
 use ringwood_core::log::recovery::DiskFault;
 use ringwood_core::shard::{FileCheck, FileReport, SegmentWriteId, Shortage, Source};
 use ringwood_core::shared::{self, SharedFiles, TABLE_COUNT};
 use ringwood_core::topology::Topology;
 
+use crate::disk::check::NodeCheck;
 use crate::disk::linker::{Done, Linker};
 use crate::disk::overlay::packs::queue::PackQueue;
 use crate::disk::overlay::shared::workers::SharedWorkers;
@@ -44,7 +45,7 @@ pub(crate) struct Files {
     pub(crate) linker: Linker,
     pub(crate) shared: SharedWorkers,
     sweeper: Sweeper,
-    pub(crate) checker: Worker<(FileCheck, ShardId), Option<FileReport>>,
+    pub(crate) checker: Worker<(FileCheck, Option<NodeCheck>), Option<FileReport>>,
     pub(crate) packer: PackQueue,
     rebuilder: Worker<RebuildRequest, RebuildDone>,
     remover: Worker<Removal, Removed>,

@@ -22,7 +22,7 @@
 
 mod batch;
 mod calibration;
-mod check;
+pub(crate) mod check;
 mod error;
 pub(super) mod file_read;
 mod file_system;

@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 
 use super::EventLoop;
 use super::buffers::Task;
+use crate::config::catalog_file::lost_node_files;
 use crate::transport::conn;
 
 /// Unanswered calls of one connection.
@@ -304,7 +305,10 @@ impl EventLoop {
                 self.buffers.slabs.remove(slab.region());
                 self.buffers.tasks.push_back(Task::Free(slab));
             }
-            Request::CheckFiles(check) => self.files.checker.submit((*check, link.shard)),
+            Request::CheckFiles(check) => {
+                let node = (link.shard == ShardId(0)).then_some(lost_node_files as _);
+                self.files.checker.submit((*check, node));
+            }
             Request::Share(share) => self.share(now, share),
             Request::Report(report) => link.send(ShardEvent::Report(link.shard, report)),
             Request::Redial(peer, lane) => _ = self.peers.find(peer, lane).map(|it| it.downgrade()),

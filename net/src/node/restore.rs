@@ -11,6 +11,7 @@ use ringwood_core::log::recovery;
 use ringwood_core::log::segment::{SegmentHeader, StatePlace};
 use ringwood_core::log::transactions::OpenTransaction;
 use ringwood_core::shard::{Shape, directory_tag, shard_tag};
+use ringwood_core::topology::Level;
 
 use crate::clock;
 use crate::config::from_backup::Restored;
@@ -129,7 +130,7 @@ impl Restore {
                 log.voters.clone(),
                 segment_size,
                 topology.logs.len(),
-                topology.level,
+                topology.level >= Level::V3,
             ),
             kept: log.is_kept().then(Restoration::default),
             checkpoints: &mut self.checkpoints[usize::from(log.shard.0)],

@@ -311,3 +311,24 @@ fn a_whole_cluster_is_backed_up_and_restored() {
     );
     assert_eq!(fleet.run("read kept"), "before\nafter\n");
 }
+
+#[test]
+fn a_second_recovery_of_one_directory_stops_when_a_member_of_the_first_reaches_it() {
+    let mut fleet = Fleet::start(2, "--logs a --shards 1");
+    fleet.await_health();
+    fleet.running.clear();
+    fleet.run("recover n1 --yes");
+    fleet.serve("n1", "");
+    fleet.join("n3", "");
+    fleet.change("member add n3");
+    fleet.kill("n1");
+    std::fs::rename(fleet.dir("n1"), fleet.dir("first")).unwrap();
+    let earlier = hurried::entries(&fleet.dir("first")).remove(0);
+    std::fs::rename(earlier, fleet.dir("n1")).unwrap();
+    std::fs::remove_file(fleet.dir("n1/excluded")).unwrap();
+    // Recoveries are dated in seconds.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    fleet.run("recover n1 --yes");
+    fleet.serve("n1", "");
+    assert_eq!(fleet.running.get_mut("n1").unwrap().await_exit(), Some(5));
+}

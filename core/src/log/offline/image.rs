@@ -20,7 +20,6 @@ use crate::log::state::producers::Producers;
 use crate::log::state::transactions::{OpenTransaction, Step, Ticket};
 use crate::log::time_index::TimeIndexWriter;
 use crate::log::{Base, Entry, HardState, Journal, Store};
-use crate::topology::Level;
 
 /// Producers in all checkpoints of a shard. With 200 bytes each, they take under 24 MiB.
 const PRODUCER_COUNT_MAX: usize = 120_000;
@@ -63,7 +62,7 @@ impl LogImage {
         voters: Vec<NodeId>,
         segment_size_max: u64,
         log_count: usize,
-        level: Level,
+        has_time_index: bool,
     ) -> Self {
         // Index 1 and segment 0 start at offset 0. Other logs continue after a block that no replica has.
         let skipped = u32::from(header.first_offset.0 > 0);
@@ -87,7 +86,7 @@ impl LogImage {
             voters,
             producers,
             last,
-            time_index: (level >= Level::V3).then(TimeIndexWriter::default),
+            time_index: has_time_index.then(TimeIndexWriter::default),
             parts: Vec::new(),
         }
     }

@@ -1,12 +1,12 @@
 //! Has the host check the files that only a start reads: after a start, and with each scrub.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Repair;
 use crate::id::Nanos;
+use crate::log::segment::span::{Segment, Span};
 use crate::shard::Request;
 use crate::shard::config::node_tag;
-use crate::shared::{Covered, Span};
 
 /// The pause after a check that has lacked a resource.
 const RETRY_DELAY: Nanos = Nanos::from_millis(1_000);
@@ -25,7 +25,8 @@ pub enum Occasion {
 #[derive(Debug)]
 pub struct FileCheck {
     pub occasion: Occasion,
-    pub covered: Covered,
+    /// The replicas' segments, each with the size that its checkpoint covers.
+    pub covered: BTreeMap<Segment, u64>,
     pub node_tag: u32,
     /// A log has no other replica, so no peer would make up for a damaged journal.
     pub has_sole_replica: bool,

@@ -126,10 +126,13 @@ impl Offsets {
         removed.is_some()
     }
 
-    /// Returns the partitions that have lost their offsets.
-    pub(super) fn drop_logs(&mut self, is_deleted: impl Fn(GroupId) -> bool) -> Vec<Partition> {
+    /// Returns the partitions that have lost their offsets, with those.
+    pub(super) fn drop_logs(
+        &mut self,
+        is_deleted: impl Fn(GroupId) -> bool,
+    ) -> Vec<(Partition, i64)> {
         let dropped = self.by_partition.extract_if(.., |_, it| is_deleted(it.log));
         let dropped = dropped.inspect(|(key, it)| self.size -= size(key, it));
-        dropped.map(|(key, _)| key).collect()
+        dropped.map(|(key, it)| (key, it.offset)).collect()
     }
 }

@@ -4,6 +4,9 @@
 //! a commit need not have one, and epoch 0 may mean none, as it does for Go clients. Such a commit is outdated if its
 //! member has held the partition since before the event. The member then has to give the partition up, so that it
 //! continues at the stored offset, and its later commits count.
+//!
+//! The same holds for such a member that passes the cut although the group had not reached it. librdkafka drops the
+//! records that it has fetched but not delivered when it seeks to the cut.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -91,11 +94,13 @@ impl Membership {
 
 impl Coordinator {
     /// Whether a member got a partition before its present log was created. `next_log` is that of its horizon.
+    /// `has_read` means that the group had an offset in an earlier log of the partition.
     fn holds_earlier_log(
         &self,
         (group, caller): (&Membership, &Caller),
         (partition, log): (&Partition, GroupId),
         next_log: GroupId,
+        has_read: bool,
     ) -> bool {
         let Some(member) = (group.consumers.as_ref()).and_then(|it| it.members.get(&caller.member))
         else {
@@ -106,7 +111,8 @@ impl Coordinator {
         let held = || member.owned().filter(|it| it.1 == partition.index);
         let topology = self.cluster.topology();
         match held().find(|it| Some(it.0) == topic) {
-            Some((topic, _)) => *topic < next_log && log >= next_log,
+            // The partition may have been added, and not recreated.
+            Some((topic, _)) => *topic < next_log && log >= next_log && has_read,
             None => held().any(|it| topology.is_deleted(it.0)),
         }
     }
@@ -126,23 +132,31 @@ impl Coordinator {
                 .logs
                 .get(&it.log)
                 .filter(|it| it.record_epoch() > 0)?;
-            if let Some(epoch) = it.leader_epoch.filter(|it| *it > 0) {
+            let epoch = it.leader_epoch.filter(|it| *it > 0);
+            if let Some(epoch) = epoch {
                 // A cut whose offset is not known yet applies to it later.
                 it.restore_epoch = it.restore_epoch.min(epoch);
-                return cut_below(log, epoch, it.offset).map(|cut| it.offset = cut);
+                if let Some(cut) = cut_below(log, epoch, it.offset) {
+                    it.offset = cut;
+                    return Some(());
+                }
             }
             let (group, horizon) = member?;
-            let sender = (&group.membership, caller);
-            let is_replaced = self.holds_earlier_log(sender, (partition, it.log), horizon.next_log);
+            let stored = group.offsets.all().get(partition);
+            let own = stored.filter(|old| old.log == it.log);
+            let earlier = stored.filter(|old| old.log != it.log).map(|it| it.offset);
+            let earlier = earlier.or(group.deleted_offsets.get(partition).copied());
+            let (sender, wanted) = ((&group.membership, caller), (partition, it.log));
+            let is_replaced =
+                self.holds_earlier_log(sender, wanted, horizon.next_log, earlier.is_some());
             let cut = horizon.cut(log, is_replaced)?.cast_signed();
-            // The group may have read beyond the cut since.
-            let stored = group
-                .offsets
-                .all()
-                .get(partition)
-                .filter(|old| old.log == it.log);
-            let stored = stored.map_or(0, |it| it.cut(&log.restores).unwrap_or(it.offset));
-            let read = Some(cut.max(stored)).filter(|read| *read < it.offset)?;
+            let own = own.map(|it| it.cut(&log.restores).unwrap_or(it.offset));
+            let read = match own.or(earlier).filter(|it| *it < cut && !log.is_forced) {
+                Some(behind) if cut < it.offset => behind,
+                _ if epoch.is_some() => return None,
+                // The group may have read beyond the cut since.
+                _ => Some(cut.max(own.unwrap_or(0))).filter(|read| *read < it.offset)?,
+            };
             must_reassign = true;
             match log.is_forced && !is_replaced {
                 true => it.restore_epoch = it.restore_epoch.min(horizon.epoch),

@@ -25,6 +25,8 @@ pub(super) const GROUP_OVERHEAD: usize = 2048;
 const UNUSED_LIFETIME: Duration = Duration::from_secs(600);
 /// A group that was used within this time gets no `idle_since`, which would cost a record.
 const IDLE_TIME_MIN: Duration = Duration::from_secs(60);
+/// The most offsets of deleted logs that a group remembers.
+const DELETED_COUNT_MAX: usize = 4096;
 /// The groups that one sweep visits.
 const SWEEP_COUNT: usize = 256;
 
@@ -32,6 +34,8 @@ const SWEEP_COUNT: usize = 256;
 pub(super) struct Group {
     pub(super) membership: Membership,
     pub(super) offsets: Offsets,
+    /// How far its members had read in logs that were then deleted. It is not stored.
+    pub(super) deleted_offsets: BTreeMap<Partition, i64>,
     /// The user that last made it larger.
     pub(super) owner: Owner,
     /// Since when it has had no members and no commits. It is set only while offsets can expire, so
@@ -87,6 +91,7 @@ impl Group {
             idle_since: None,
             used_at: now,
             spared_until: now,
+            deleted_offsets: BTreeMap::new(),
             membership_size: 0,
             charged: 0,
         }
@@ -455,11 +460,17 @@ impl Groups {
         for name in &names {
             let dropped = self.edit(name, |group| {
                 let dropped = group.offsets.drop_logs(sweep.is_deleted);
+                let room = DELETED_COUNT_MAX.saturating_sub(group.deleted_offsets.len());
+                (group.deleted_offsets).extend(dropped.iter().take(room).cloned());
+                if group.is_empty() {
+                    group.deleted_offsets.clear();
+                }
                 // A record of offsets clears `idle_since`.
                 group.membership.needs_saving |= !dropped.is_empty() && group.idle_since.is_some();
                 dropped
             });
-            self.backlog.add_offsets(name, dropped.iter().flatten());
+            self.backlog
+                .add_offsets(name, dropped.iter().flatten().map(|it| &it.0));
             if self.edit(name, |group| group.sweep(sweep)) == Some(true)
                 && !self.transactions.pending_offsets().any(|it| it.0 == name)
             {

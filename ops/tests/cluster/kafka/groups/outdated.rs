@@ -1,6 +1,10 @@
 //! Where each kind of group resumes after each event that puts other records under a topic's name.
 
 use kafka_protocol::ResponseError as Code;
+use kafka_protocol::messages::OffsetCommitRequest;
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 use ringwood_testing::kafka::member::{Member, coordinates, join};
 use ringwood_testing::kafka::{fetch, records, text};
 use ringwood_testing::{Fleet, eventually};
@@ -163,7 +167,7 @@ fn every_kind_of_group_skips_nothing_after_every_event() {
                     group.member.leader_epoch = epoch;
                     group.join();
                     group
-                        .commit(if kind == "stopped" { READ } else { 1 })
+                        .commit(if kind == "stopped" { READ } else { KEPT })
                         .unwrap();
                     groups.push(group);
                 }
@@ -187,7 +191,7 @@ fn every_kind_of_group_skips_nothing_after_every_event() {
                 // A loss in the log of groups removes all members.
                 assert_eq!(
                     (event, code, found),
-                    ("loss", Code::UnknownMemberId, Some(1)),
+                    ("loss", Code::UnknownMemberId, Some(KEPT)),
                     "{name}"
                 );
             } else if found != is_running.then_some(running).or(stopped) {
@@ -202,4 +206,75 @@ fn every_kind_of_group_skips_nothing_after_every_event() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+fn group_of(brokers: &Brokers, topic: &str, kind: &'static str) -> Group {
+    let (member, topic) = (Member::new(brokers.connect("n1"), kind, None), topic.into());
+    let mut group = Group {
+        member,
+        topic,
+        kind,
+    };
+    group.join();
+    group
+}
+
+#[test]
+fn a_member_that_seeks_past_unread_records_goes_back_to_them() {
+    let mut brokers = Brokers::start(1, "--kafka-initial-rebalance-delay 0");
+    let topics = ["t", "u"].map(String::from);
+    brokers.fleet.run("topic create t u");
+    produce(&brokers.fleet, "t", READ);
+    let mut group = group_of(&brokers, "t", "classic");
+    group.commit(1).unwrap();
+    cause("restore", &mut brokers, &topics);
+    produce(&brokers.fleet, "t", END);
+    let reply = brokers
+        .connect("n1")
+        .call(12, &fetch("t", &[READ], 1 << 20));
+    group.member.leader_epoch =
+        records(&reply.responses[0].partitions[0])[0].partition_leader_epoch;
+    group.commit(END).unwrap();
+    assert_eq!(group.offset(), Some(1));
+    assert_eq!(group.member.heartbeat(), Err(Code::RebalanceInProgress));
+    group.join();
+    group.commit(END).unwrap();
+    assert_eq!(group.offset(), Some(END));
+}
+
+#[test]
+fn a_commit_for_an_added_partition_is_not_outdated() {
+    let brokers = Brokers::start(1, "");
+    for args in ["create t", "delete t --yes", "create t"] {
+        brokers.fleet.run(&format!("topic {args}"));
+    }
+    let mut group = group_of(&brokers, "t", "consumer");
+    brokers.fleet.run("topic alter t -p 2");
+    let (epoch, it) = (group.member.generation, &mut group.member);
+    eventually("it has both partitions", || {
+        let request = join("m")
+            .with_group_id(text(it.group))
+            .with_subscribed_topic_names(None);
+        it.generation = it
+            .raw
+            .call(1, &request.with_member_epoch(it.generation))
+            .member_epoch;
+        it.generation > epoch
+    });
+    let partition = OffsetCommitRequestPartition::default()
+        .with_partition_index(1)
+        .with_committed_offset(END);
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(text("t"))
+        .with_partitions(vec![partition]);
+    let request = OffsetCommitRequest::default()
+        .with_group_id(text(it.group))
+        .with_member_id(text("m"))
+        .with_generation_id_or_member_epoch(it.generation)
+        .with_topics(vec![topic]);
+    assert_eq!(
+        it.raw.call(9, &request).topics[0].partitions[0].error_code,
+        0
+    );
+    assert_eq!(group.offset(), Some(END));
 }
