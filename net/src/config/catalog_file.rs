@@ -13,8 +13,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::restore::replace_durably;
 use super::shards::FORMAT_CATALOG;
-use super::{ConfigError, Founding, keep_owner};
-use super::{IDENTITY_COPY_FILE, IDENTITY_FILE, Identity};
+use super::{ConfigError, Founding, IDENTITY_COPY_FILE, IDENTITY_FILE, Identity, keep_owner};
 use crate::disk::check::read_uncached;
 use crate::disk::{Directory, DiskError};
 
@@ -49,7 +48,7 @@ pub fn damaged_catalog_files(dir: &Path) -> impl Iterator<Item = &'static str> {
 }
 
 /// The identity and the catalog, if both copies are damaged. A start restores one copy from the other.
-pub(crate) fn lost_node_files(dir: &Path) -> std::io::Result<Vec<&'static str>> {
+pub(crate) fn lost_node_files(dir: &Path) -> io::Result<Vec<&'static str>> {
     let identities = [IDENTITY_FILE, IDENTITY_COPY_FILE];
     for name in identities.into_iter().chain(CATALOG_FILES) {
         read_uncached(&dir.join(name))?;

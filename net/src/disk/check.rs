@@ -39,13 +39,15 @@ pub(crate) fn read_uncached(path: &Path) -> io::Result<Option<Vec<u8>>> {
 /// Names the lost files of a node's directory that belong to no shard.
 pub(crate) type NodeCheck = fn(&Path) -> io::Result<Vec<&'static str>>;
 
+pub(crate) type Checker = Worker<(FileCheck, Option<NodeCheck>), Option<FileReport>>;
+
 /// Starts a shard's worker for checks.
 pub(super) fn start(
     directory: &Arc<Directory>,
     packs: &Arc<Packs>,
     shared: &Arc<SharedFiles>,
     waker: Waker,
-) -> io::Result<Worker<(FileCheck, Option<NodeCheck>), Option<FileReport>>> {
+) -> io::Result<Checker> {
     let (directory, packs, shared) = (Arc::clone(directory), Arc::clone(packs), Arc::clone(shared));
     Worker::start("check", 1, waker, move |(request, node)| {
         check(&directory, (&packs, &shared), &request, node)

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use ringwood_core::id::{GroupId, Nanos};
 use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SECTOR_SIZE, SEGMENT_OPEN_MAX};
 use ringwood_core::log::recovery::DiskFault;
-use ringwood_core::shard::{FileCheck, FileReport, SegmentWriteId, Shortage, Source};
+use ringwood_core::shard::{SegmentWriteId, Shortage, Source};
 use ringwood_core::shared::{self, SharedFiles, TABLE_COUNT};
 use ringwood_core::topology::Topology;
 
-use crate::disk::check::NodeCheck;
+use crate::disk::check::Checker;
 use crate::disk::linker::{Done, Linker};
 use crate::disk::overlay::packs::queue::PackQueue;
 use crate::disk::overlay::shared::workers::SharedWorkers;
@@ -45,7 +45,7 @@ pub(crate) struct Files {
     pub(crate) linker: Linker,
     pub(crate) shared: SharedWorkers,
     sweeper: Sweeper,
-    pub(crate) checker: Worker<(FileCheck, Option<NodeCheck>), Option<FileReport>>,
+    pub(crate) checker: Checker,
     pub(crate) packer: PackQueue,
     rebuilder: Worker<RebuildRequest, RebuildDone>,
     remover: Worker<Removal, Removed>,
