@@ -24,7 +24,7 @@ use super::offsets::{Committed, Partition};
 use super::table::Groups;
 use crate::cluster::epochs::cut_below;
 use crate::topic::names::log_name;
-use crate::wire::group::Caller;
+use crate::wire::group::{Caller, Identity};
 
 /// A commit does not wait longer for a partition's end.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
@@ -84,10 +84,17 @@ impl Membership {
     fn reassign(&mut self, caller: &Caller, now: Instant) {
         match &mut self.consumers {
             Some(group) => group.revoke_all(&caller.member),
-            None if self.state == State::Stable && caller.generation == self.generation => {
-                self.rebalance(now);
+            None if self.state != State::Stable || caller.generation != self.generation => {}
+            // Such members keep their partitions through a rebalance, so they must join as new ones.
+            None if self.protocol.contains("cooperative") => {
+                let ids = self.members.keys().cloned();
+                let all = Vec::from_iter(ids.map(|member| Identity {
+                    member,
+                    instance: None,
+                }));
+                self.leave(&all, now);
             }
-            None => {}
+            None => self.rebalance(now),
         }
     }
 }
@@ -117,13 +124,14 @@ impl Coordinator {
         }
     }
 
-    /// Moves the outdated offsets back, and counts them.
-    pub(super) fn rewind_outdated(
+    /// Moves the outdated offsets back, and passes their number and all offsets to `store`.
+    pub(super) fn rewind_outdated<T>(
         &self,
         groups: &mut Groups,
         caller: &Caller,
-        commits: &mut BTreeMap<Partition, Committed>,
-    ) -> usize {
+        mut commits: BTreeMap<Partition, Committed>,
+        store: impl FnOnce(&mut Groups, usize, BTreeMap<Partition, Committed>) -> T,
+    ) -> T {
         let (topology, group) = (self.cluster.topology(), groups.by_name.get(&caller.group));
         let member = group.and_then(|it| Some((it, it.membership.horizon_of(caller)?)));
         let mut must_reassign = false;
@@ -165,11 +173,12 @@ impl Coordinator {
             Some(())
         });
         let (count, now) = (outdated.count(), Instant::now());
+        let result = store(groups, count, commits);
         if must_reassign {
             groups.change_members(&caller.group, now, |it| it.reassign(caller, now));
         }
         (self.counters.outdated_commits).fetch_add(count as u64, Ordering::Relaxed);
-        count
+        result
     }
 
     /// Epoch 0 may mean none. But after a cut, an offset beyond the log's end shows that it is a real epoch.

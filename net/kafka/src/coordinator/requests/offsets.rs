@@ -120,8 +120,9 @@ impl Coordinator {
         let commit = async |mut commits| {
             self.rewind_beyond_end(&mut commits).await;
             let commit = |it: &mut Groups| {
-                self.rewind_outdated(it, caller, &mut commits);
-                it.commit(&owner(user), caller, commits, Instant::now())
+                self.rewind_outdated(it, caller, commits, |it, _, commits| {
+                    it.commit(&owner(user), caller, commits, Instant::now())
+                })
             };
             match self.with(commit).await {
                 Err(Code::GroupIdNotFound | Code::StaleMemberEpoch) if version < 9 => {

@@ -221,12 +221,12 @@ impl Coordinator {
                 if version >= KIP_890_VERSION {
                     it.add_to_transaction(sender, None, &BTreeSet::new(), self.now())?;
                 }
-                let mut commits = BTreeMap::clone(&commits);
-                if self.rewind_outdated(it, caller, &mut commits) > 0 {
+                let commits = BTreeMap::clone(&commits);
+                self.rewind_outdated(it, caller, commits, |it, count, commits| match count {
+                    0 => it.add_transaction_offsets(sender, caller, &commits, self.now()),
                     // After this code, a producer aborts and can continue.
-                    return Err(Code::IllegalGeneration);
-                }
-                it.add_transaction_offsets(sender, caller, &commits, self.now())
+                    _ => Err(Code::IllegalGeneration),
+                })
             };
             match self.transact(&sender.id, add).await {
                 Err(Code::ProducerFenced) => Err(Code::InvalidProducerEpoch),
