@@ -34,6 +34,7 @@ pub struct Member {
     pub session_ms: i32,
     pub join_version: i16,
     pub leader_epoch: i32,
+    pub assignor: &'static str,
 }
 
 pub fn result(code: i16) -> Result<(), Code> {
@@ -65,7 +66,7 @@ impl Member {
 
     pub fn send_join(&mut self) {
         let protocol = JoinGroupRequestProtocol::default()
-            .with_name(text("range"))
+            .with_name(text(self.assignor))
             .with_metadata(self.subscription.clone());
         let request = JoinGroupRequest::default()
             .with_group_id(text(self.group))

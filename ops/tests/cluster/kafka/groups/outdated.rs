@@ -208,8 +208,12 @@ fn every_kind_of_group_skips_nothing_after_every_event() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-fn group_of(brokers: &Brokers, topic: &str, kind: &'static str) -> Group {
-    let (member, topic) = (Member::new(brokers.connect("n1"), kind, None), topic.into());
+fn group_of(brokers: &Brokers, assignor: &'static str, kind: &'static str) -> Group {
+    let (mut member, topic) = (
+        Member::new(brokers.connect("n1"), assignor, None),
+        "t".into(),
+    );
+    member.assignor = assignor;
     let mut group = Group {
         member,
         topic,
@@ -225,21 +229,33 @@ fn a_member_that_seeks_past_unread_records_goes_back_to_them() {
     let topics = ["t", "u"].map(String::from);
     brokers.fleet.run("topic create t u");
     produce(&brokers.fleet, "t", READ);
-    let mut group = group_of(&brokers, "t", "classic");
-    group.commit(1).unwrap();
+    let kinds = [
+        ("range", Code::RebalanceInProgress),
+        ("cooperative-sticky", Code::UnknownMemberId),
+    ];
+    let mut groups = kinds.map(|(assignor, code)| {
+        let mut group = group_of(&brokers, assignor, "classic");
+        group.commit(1).unwrap();
+        (group, code)
+    });
     cause("restore", &mut brokers, &topics);
     produce(&brokers.fleet, "t", END);
     let reply = brokers
         .connect("n1")
         .call(12, &fetch("t", &[READ], 1 << 20));
-    group.member.leader_epoch =
-        records(&reply.responses[0].partitions[0])[0].partition_leader_epoch;
-    group.commit(END).unwrap();
-    assert_eq!(group.offset(), Some(1));
-    assert_eq!(group.member.heartbeat(), Err(Code::RebalanceInProgress));
-    group.join();
-    group.commit(END).unwrap();
-    assert_eq!(group.offset(), Some(END));
+    let epoch = records(&reply.responses[0].partitions[0])[0].partition_leader_epoch;
+    for (group, code) in &mut groups {
+        group.member.leader_epoch = epoch;
+        group.commit(END).unwrap();
+        assert_eq!(group.offset(), Some(1));
+        assert_eq!(group.member.heartbeat(), Err(*code));
+        if *code == Code::UnknownMemberId {
+            group.member.id = text("");
+        }
+        group.join();
+        group.commit(END).unwrap();
+        assert_eq!(group.offset(), Some(END));
+    }
 }
 
 #[test]
@@ -248,7 +264,7 @@ fn a_commit_for_an_added_partition_is_not_outdated() {
     for args in ["create t", "delete t --yes", "create t"] {
         brokers.fleet.run(&format!("topic {args}"));
     }
-    let mut group = group_of(&brokers, "t", "consumer");
+    let mut group = group_of(&brokers, "range", "consumer");
     brokers.fleet.run("topic alter t -p 2");
     let (epoch, it) = (group.member.generation, &mut group.member);
     eventually("it has both partitions", || {
