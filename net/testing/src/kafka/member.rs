@@ -60,6 +60,7 @@ impl Member {
             subscription: SUBSCRIPTION.into(),
             session_ms: 120_000,
             join_version: 9,
+            assignor: "range",
             leader_epoch: LEADER_EPOCH,
         }
     }
