@@ -160,7 +160,7 @@ fn hundreds_of_consumers_that_stop_reading_delay_no_replay() {
         request.topics[0].partitions[0].partition = partition;
         let connect = |_| Raw::connect_with_small_buffers(&brokers.addresses["n1"]);
         let mut stalled = Vec::from_iter((0..200).map(connect));
-        stalled.iter_mut().for_each(|it| _ = it.send(12, &request));
+        stalled.iter_mut().for_each(|it| it.send(12, &request));
         stalled
     };
     let metric = |name: &str| scrape(&http)[name];
