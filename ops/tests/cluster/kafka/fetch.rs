@@ -185,6 +185,33 @@ fn hundreds_of_consumers_that_stop_reading_delay_no_replay() {
 }
 
 #[test]
+fn slow_consumers_of_native_records_delay_no_replay() {
+    let http = unused_address();
+    let brokers = Brokers::start(1, &format!("--http {http}"));
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 1, 1, &[]);
+    (brokers.fleet).run("append t-0 --count 800 --size 10000");
+    let mut request = fetch("t", &[0], 1 << 20);
+    let mut slow = Vec::new();
+    for _ in 0..150 {
+        slow.push(Raw::connect_with_small_buffers(&brokers.addresses["n1"]));
+        slow.last_mut().unwrap().send(12, &request);
+        slow.last_mut().unwrap().skip(1);
+    }
+    // They leave room, so nobody has to wait for them or to disconnect them.
+    let metrics = scrape(&http);
+    assert!(metrics["kafka_memory_bytes{for=\"records\"}"] < 50e6);
+    assert_eq!(metrics["kafka_stalled_consumers_total"] as u64, 0);
+    let mut counts = Vec::new();
+    while request.topics[0].partitions[0].fetch_offset < 800 {
+        counts.extend(consume(&mut raw, &mut request));
+    }
+    // The replay may start small too, and then gets what it asks for.
+    assert!(!counts.contains(&0), "{counts:?}");
+    assert!(counts.iter().any(|it| *it > 50), "{counts:?}");
+}
+
+#[test]
 fn a_block_above_the_limit_is_read_once_unless_it_is_trimmed() {
     let http = unused_address();
     let brokers = Brokers::start(1, &format!("--http {http}"));

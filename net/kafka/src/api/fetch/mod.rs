@@ -2,6 +2,7 @@
 //! `read_committed` they stop at the stable end, and are told which transactions to leave out.
 
 mod entry;
+mod pace;
 mod reads;
 mod remainders;
 pub(crate) mod session;
@@ -20,6 +21,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use self::entry::{Entry, Lag};
+use self::pace::Pace;
 pub(crate) use self::reads::MEMORY_DIVISOR;
 use self::remainders::Remainders;
 use crate::budget::{Budget, Charge, Owner};
@@ -76,6 +78,7 @@ struct History {
     remainders: Remainders,
     /// Since its last records, the consumer has had an empty response that tests whether it reads.
     is_probed: bool,
+    pace: Pace,
 }
 
 /// A response in the making.
@@ -128,6 +131,7 @@ impl<'a> Fetcher<'a> {
         memory: &mut Charge,
     ) -> Fetched {
         let (cluster, asked_at) = (self.cluster, Instant::now());
+        self.history.pace.on_request(asked_at);
         let deadline = asked_at + request.wait.min(WAIT_MAX);
         let mut response = Response {
             cluster,
@@ -165,6 +169,9 @@ impl<'a> Fetcher<'a> {
         response.update_ends();
         response.update_history(first);
         let current = user.await_revocations().await;
+        if !is_interrupted {
+            (response.history.pace).on_response(Instant::now(), response.size);
+        }
 
         let sources = Vec::from_iter(
             response

@@ -60,8 +60,16 @@ impl Response<'_> {
     /// The bytes that the response may still take.
     fn room(&self) -> usize {
         let memory_max = (self.memory.available() / MEMORY_DIVISOR).max(self.granted_size);
-        let size_max = self.request.size_max;
+        let size_max = self.request.size_max.min(self.paced_size());
         (size_max.saturating_sub(self.size)).min(memory_max.saturating_sub(self.memory_size))
+    }
+
+    /// The limit that the consumer's pace sets.
+    fn paced_size(&self) -> usize {
+        match self.budget.allows_waiting(self.memory) {
+            true => usize::MAX,
+            false => self.history.pace.size_max(),
+        }
     }
 
     /// Whether so much memory is free that a first batch of any size needs no turn.
@@ -349,7 +357,7 @@ impl Response<'_> {
     pub(super) fn add(&mut self, at: usize, read: &Page) -> bool {
         let is_free = || !self.budget.is_reserve(self.memory) && self.memory.available() > 0;
         let needs_one = self.size == 0 && (self.granted_size > 0 || is_free());
-        let (room, it) = (self.room(), &mut self.partitions[at]);
+        let (room, paced_size, it) = (self.room(), self.paced_size(), &mut self.partitions[at]);
         let (before, from, mut is_cut) = (it.records.len(), it.next, false);
         let (shared_before, memory_before) = (it.records.shared_size(), it.records.memory_size());
         let mut limit = batch::Limit {
@@ -359,7 +367,7 @@ impl Response<'_> {
         // A block of native records, or a kept chunk, counts as one batch. If it were cut, it would be read again.
         let whole = |limit: batch::Limit, size_max: usize| batch::Limit {
             size: match limit.needs_one {
-                true => usize::MAX,
+                true => paced_size,
                 false => (size_max + size_max / ENCODING_PART).min(before + room),
             },
             ..limit
