@@ -4,8 +4,8 @@
 //! A log keeps the epochs whose records it still has, each with the offset up to which it has them. A reader of
 //! any other epoch has read other records, and starts again.
 //!
-//! Epochs count the seconds since 2020. Two clusters that are restored from one backup know nothing of each
-//! other, and only the time tells them apart.
+//! Each of these events takes its epoch from [`new_epoch`]. Epochs count the seconds since 2020, because two clusters
+//! that are restored from one backup know nothing of each other, and only the time tells them apart.
 
 use std::sync::Arc;
 
@@ -32,6 +32,11 @@ fn name_hash(name: &str) -> u16 {
     (crc32c(stem.as_bytes()) % NAME_HASH_COUNT) as u16
 }
 
+/// The epoch of an event at this time. Readers may know any epoch below `unused`, so a clock that is behind does not count.
+fn new_epoch(time: UnixSeconds, unused: i32) -> i32 {
+    RestorePoint::epoch_at(time).max(unused)
+}
+
 impl RestorePoint {
     /// The epoch of a restore or recovery at this time.
     #[must_use]
@@ -55,7 +60,7 @@ impl Catalog {
             && let Some(log) = self.topology.logs.get(&group)
         {
             let first = self.deleted_epochs.entry(name_hash(&log.name)).or_default();
-            *first = (log.unused_epoch(term).max(RestorePoint::epoch_at(time))).max(*first);
+            *first = new_epoch(time, log.unused_epoch(term).max(*first));
         }
     }
 
@@ -83,10 +88,11 @@ impl Catalog {
 
     /// Applies [`Edit::StartEpochs`](super::Edit::StartEpochs).
     pub(super) fn cut_logs(&mut self, cuts: Vec<(GroupId, u64, u64)>, time: UnixSeconds) {
-        let (next, counts_terms) = (self.next_epoch(time), self.topology.level >= Level::V5);
+        let (unused, counts_terms) = (self.unused_epoch(), self.topology.level >= Level::V5);
         for (group, offset, term) in cuts {
             self.alter(group, |log| {
-                let epoch = next.max(log.unused_epoch(if counts_terms { term } else { 0 }));
+                let own = log.unused_epoch(if counts_terms { term } else { 0 });
+                let epoch = new_epoch(time, unused.max(own));
                 log.restores.push(RestorePoint {
                     epoch,
                     offset,
@@ -96,11 +102,16 @@ impl Catalog {
         }
     }
 
-    /// An epoch above all that this cluster has had.
+    /// The epoch of a restore or a recovery.
     pub(super) fn next_epoch(&self, time: UnixSeconds) -> i32 {
+        new_epoch(time, self.unused_epoch())
+    }
+
+    /// An epoch above those of all records in this cluster.
+    fn unused_epoch(&self) -> i32 {
         let logs = self.topology.logs.values();
         let last = logs.map(|it| it.record_epoch()).max();
-        RestorePoint::epoch_at(time).max(last.unwrap_or(0).saturating_add(1))
+        last.unwrap_or(0).saturating_add(1)
     }
 
     /// Each node computes a restored catalog by itself, so the time of the restore has to come from the
@@ -117,11 +128,9 @@ impl Catalog {
         let age = backup.map_or(0, |it| time.0.saturating_sub(it.started_at));
         for log in self.topology.logs.values_mut() {
             if let Some(point) = Arc::make_mut(log).restores.last_mut() {
-                let now = RestorePoint::epoch_at(time);
-                point.epoch = match point.epoch < now {
-                    true => now,
-                    false => point.epoch.saturating_add(age.try_into().unwrap_or(0)),
-                };
+                let is_ahead = point.epoch >= RestorePoint::epoch_at(time);
+                let age = age.try_into().ok().filter(|_| is_ahead).unwrap_or(0);
+                point.epoch = new_epoch(time, point.epoch.saturating_add(age));
             }
         }
         self.topology.revision += 1;
