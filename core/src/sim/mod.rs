@@ -16,7 +16,7 @@
 //! | `second_pass` | repeats the first burst with real clients, or with an archive, a restore and revocations |
 //! | `check` | the invariants |
 //! | `report` | failures, coverage counters and the trace |
-//! | `requests` | the catalog's request path, in a cluster of its own |
+//! | `requests`, `recoveries` | the catalog's request path, and rival recoveries, each in a cluster of its own |
 //! | `scenario`, `graphs` | scripted scenarios; all connectivity graphs of small clusters |
 
 mod check;
@@ -24,6 +24,7 @@ mod clients;
 mod faults;
 pub mod graphs;
 mod plan;
+mod recoveries;
 mod report;
 mod requests;
 mod rng;
@@ -147,6 +148,7 @@ fn play(world: &mut World<'_>) -> Nanos {
     let mut heal_max = Nanos(0);
     if world.swarm.has_changes() {
         requests::run(world.swarm.seed);
+        recoveries::run(world.swarm.seed);
         world.add_operator();
     }
     world.begin();

@@ -64,44 +64,6 @@ fn a_node_joins_only_a_history_that_continues_its_own() {
 }
 
 #[test]
-fn of_any_two_nodes_that_meet_one_stops_or_both_have_one_history() {
-    let start = Cluster::new(3, 1).state().clone();
-    for seed in 0..200 {
-        let mut rng = SplitMix64::seed_from_u64(seed);
-        let mut draw = |count: u64| rng.next_u64() % count;
-        let mut nodes = BTreeMap::from_iter((1..=3).map(|id| (id, start.clone())));
-        for time in 0..12 {
-            let (me, other) = (1 + draw(3), 1 + draw(3));
-            let (Some(own), Some(peer)) = (nodes.get(&me).cloned(), nodes.get(&other).cloned())
-            else {
-                continue;
-            };
-            if draw(3) == 0 {
-                let is_member = |id: &usize| own.members.contains_key(&NodeId(*id as u64));
-                let kept = Vec::from_iter((1..=3).filter(is_member).filter(|_| draw(2) == 0));
-                // The clocks are wrong, and can be equal.
-                nodes.insert(me, recovered(&own, me, &kept, Some(time + draw(9))));
-                continue;
-            }
-            for (id, own, peer) in [(me, own.clone(), peer.clone()), (other, peer, own)] {
-                let mut follower = Follower::new(own);
-                match follower.install(NodeId(id), peer) {
-                    Ok(_) => nodes.insert(id, follower.catalog().clone()),
-                    Err(_) => nodes.remove(&id),
-                };
-            }
-            match [me, other].map(|it| nodes.get(&it)) {
-                [Some(a), Some(b)] => {
-                    assert!(a.shares_history(b.lineage().as_ref()), "seed {seed}")
-                }
-                [None, None] => panic!("seed {seed}: both have stopped"),
-                _ => {}
-            }
-        }
-    }
-}
-
-#[test]
 fn a_lineage_of_release_0_1_5_is_judged_by_its_start() {
     let own = recovered(Cluster::new(3, 1).state(), 2, &[], Some(4));
     let verdict = |time: u64| {
