@@ -54,6 +54,7 @@ pub(super) enum Count {
     HungDisks,
     ArchiveOutages,
     StaleStores,
+    StalledConsumers,
     Clones,
 }
 
@@ -74,6 +75,7 @@ impl Counts {
         self.missing_of([
             (Count::SettingsChanges, true),
             (Count::Trims, true),
+            (Count::StalledConsumers, true),
             (Count::Backups, mix.backups),
             (Count::Drills, mix.backups && !mix.disaster),
             (Count::Disasters, mix.disaster),

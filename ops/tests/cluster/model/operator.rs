@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use kafka_protocol::messages::MetadataRequest;
 use ringwood_testing::file_system::Frozen;
-use ringwood_testing::kafka::Raw;
+use ringwood_testing::kafka::{Raw, fetch};
 use ringwood_testing::{HANG_TIMEOUT, current, eventually, feed, stderr, tempdir};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -28,7 +28,8 @@ use super::native::Session;
 use super::reference::Log;
 use super::settings::Settings;
 use super::{
-    CHANGING, COMPACTED, DURATION, LOGS, PROGRESS_TIMEOUT, TOPICS, WHOLE, World, audit, lock,
+    CHANGING, COMPACTED, DURATION, LOGS, PROGRESS_TIMEOUT, TIMEOUT, TOPICS, WHOLE, World, audit,
+    lock,
 };
 use crate::kafka::placement::{describe, reassign, reassignments};
 use crate::tiering::Outage;
@@ -40,6 +41,7 @@ enum Fault {
     Hung(Frozen),
     Archive(Outage),
     StaleStore(TempDir),
+    StalledConsumers(Vec<Raw>),
 }
 
 pub(super) struct Operator<'a> {
@@ -229,6 +231,7 @@ impl<'a> Operator<'a> {
             3..5 if mix.pauses => Count::Pauses,
             6 if has_disks && self.old_nodes.is_empty() => Count::HungDisks,
             5..7 if has_disks => Count::FullDisks,
+            7 if self.old_nodes.is_empty() && self.rng.bool() => Count::StalledConsumers,
             _ if self.archive.is_some() && self.old_nodes.is_empty() && self.rng.bool() => {
                 Count::StaleStores
             }
@@ -273,6 +276,15 @@ impl<'a> Operator<'a> {
                 Fault::Archive(Outage::of(&self.archive.as_ref().unwrap().0))
             }
             Count::StaleStores => Fault::StaleStore(self.show_stale_store(&name)),
+            Count::StalledConsumers => {
+                self.world.note(format_args!("stall consumers of {name}"));
+                let stall = |_| {
+                    let mut raw = Raw::try_connect(self.cluster.broker(&name), TIMEOUT).ok()?;
+                    (0..8).for_each(|_| raw.send(12, &fetch(WHOLE.0, &[0], 1 << 20)));
+                    Some(raw)
+                };
+                Fault::StalledConsumers((0..40).filter_map(stall).collect())
+            }
             other => unreachable!("{other:?} is no fault"),
         });
     }
@@ -285,6 +297,7 @@ impl<'a> Operator<'a> {
         match fault {
             Fault::Archive(outage) => drop(outage),
             Fault::StaleStore(_copy) => self.show_store(),
+            Fault::StalledConsumers(connections) => drop(connections),
             Fault::Hung(disk) => drop(disk),
             Fault::Killed(name) => self.serve(&name),
             Fault::Paused(name) => self.cluster.fleet().signal(&name, Signal::CONT),
@@ -346,7 +359,21 @@ impl<'a> Operator<'a> {
         world.note(format_args!("alter {topic} to {settings:?}"));
         logs.iter()
             .for_each(|it| world.reference().log(it).begin_change(settings));
+        let aligns = logs.len() > 1 && self.old_nodes.is_empty() && binary() == current();
+        if aligns {
+            self.run(&format!("log alter {} --max-record-size 20MiB", logs[1]));
+        }
         self.run(&format!("topic alter {topic} {} --yes", settings.flags()));
+        if aligns {
+            self.heal();
+            eventually("the partitions have one limit", || {
+                let mut limit = |log: &str| {
+                    let described = self.cluster.fleet().json(&format!("log describe {log}"));
+                    described["max_record_size_bytes"].clone()
+                };
+                limit(logs[0]) == limit(logs[1])
+            });
+        }
         logs.iter()
             .for_each(|it| world.reference().log(it).finish_change());
     }
@@ -540,6 +567,11 @@ impl<'a> Operator<'a> {
                     &offsets,
                 )
             });
+        }
+        self.run("scrub --wait");
+        let status = self.cluster.fleet().json("status");
+        for disk in status["disks"].as_array().unwrap() {
+            assert!(disk["set_aside_bytes"].is_null(), "{disk}");
         }
         self.check_nodes();
     }
