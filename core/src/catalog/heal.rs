@@ -168,6 +168,13 @@ impl Healer {
             let Err(obstacle) = health.judge(node, Duty::Vote) else {
                 continue;
             };
+            let who = catalog.explain(node, &obstacle);
+            if catalog.is_in_contact(node, health) {
+                self.waits.push(format!(
+                    "healing does not rebuild {who}, because it reaches a majority of each of its logs"
+                ));
+                continue;
+            }
             let delay = match states.get(&node) {
                 _ if catalog.members.get(&node).is_none_or(|it| it.is_drained) => None,
                 Some(State::Left) => catalog.heal_after_ms.map(Duration::from_millis),
@@ -175,7 +182,6 @@ impl Healer {
             };
             let since = known.get(&node).copied().unwrap_or(now);
             self.dead_since.extend(delay.map(|_| (node, since)));
-            let who = catalog.explain(node, &obstacle);
             match delay.map(|it| seconds_left(now, since, it)) {
                 Some(0) if down_count > (count / DOWN_SHARE_MAX).max(1) => self.waits.push(format!(
                     "healing waits for {who}, because {down_count} of {count} nodes are down; 'ringwood member rebuild' does not wait"

@@ -19,6 +19,8 @@ pub struct Health {
     /// Nodes that have been silent lately, and were not waited for. Placement avoids them, and the
     /// failures tolerated count them as failed, but no plan is refused for them.
     pub suspect: BTreeSet<NodeId>,
+    /// Nodes that gossip has not declared dead. Those that are also `down` may run behind a broken link.
+    pub gossiping: BTreeSet<NodeId>,
     /// Replicas of running nodes that cannot count toward a quorum.
     pub unfit: BTreeSet<(GroupId, NodeId)>,
     /// The size of each log's largest replica.
@@ -87,6 +89,19 @@ impl Health {
         let says = move |node, peer| self.reports(node).contains(&Obstacle::BrokenLink(peer));
         let silent = self.reports(node).iter().filter_map(Obstacle::peer);
         silent.filter(move |it| says(node, *it) && says(*it, node))
+    }
+
+    /// Whether a node runs, has no fault but broken links, and reaches a majority of these voters.
+    pub(super) fn is_in_contact(&self, node: NodeId, voters: &[NodeId]) -> bool {
+        let runs = |node: NodeId| {
+            let local = self.reports(node).iter().filter(|it| it.peer().is_none());
+            (!self.down.contains(&node) || self.gossiping.contains(&node))
+                && fitness::judge(Duty::Vote, local.cloned()).is_ok()
+        };
+        let says = |node, peer| self.reports(node).contains(&Obstacle::BrokenLink(peer));
+        let reached =
+            (voters.iter()).filter(|it| runs(**it) && !says(node, **it) && !says(**it, node));
+        runs(node) && 2 * reached.count() > voters.len()
     }
 
     /// Whether a copy to this node cannot go on, or would use up its disk.
@@ -206,6 +221,12 @@ impl Catalog {
             ),
             fix,
         ))
+    }
+
+    /// Whether a node still works for all its logs, so that a rebuild could only make things worse.
+    pub(super) fn is_in_contact(&self, node: NodeId, health: &Health) -> bool {
+        let mut logs = self.logs_on(&[node]).into_iter();
+        logs.all(|it| health.is_in_contact(node, self.origin_of(it)))
     }
 
     /// The logs with a replica on one of the nodes, without kept logs.

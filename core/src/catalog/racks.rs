@@ -66,7 +66,12 @@ impl Racks {
     pub(super) fn tolerance(&self, health: &Health, group: GroupId, voters: &[NodeId]) -> usize {
         let mut live = voters.to_vec();
         live.retain(|it| health.is_trusted(group, *it));
-        let mut sizes = Vec::from_iter(self.counts(&live).into_values());
+        self.tolerance_of(&live, voters.len())
+    }
+
+    /// The same for a log with this many voters, of which `live` work.
+    pub(super) fn tolerance_of(&self, live: &[NodeId], voter_count: usize) -> usize {
+        let mut sizes = Vec::from_iter(self.counts(live).into_values());
         sizes.extend(
             live.iter()
                 .filter(|it| !self.of.contains_key(it))
@@ -77,7 +82,7 @@ impl Racks {
             *left -= size;
             Some(*left)
         });
-        left.take_while(|left| 2 * left > voters.len()).count()
+        left.take_while(|left| 2 * left > voter_count).count()
     }
 }
 

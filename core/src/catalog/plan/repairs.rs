@@ -1,5 +1,6 @@
 //! Plans that rebuild the replicas of lost nodes, and that heal the placement.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Planner, delay_millis};
@@ -76,7 +77,7 @@ impl Planner<'_> {
         self.require_idle()?;
         self.plan.summary = format!("rebuild the replicas of {}", self.catalog.names(&nodes));
         let placer = Placer::new(self.catalog, self.health, &[], &nodes);
-        self.rebuild(placer, &nodes).map(Edit::Move)
+        self.rebuild(placer, &nodes, false).map(Edit::Move)
     }
 
     /// Refuses to copy logs with lost blocks, because the copy would never end.
@@ -105,9 +106,18 @@ impl Planner<'_> {
     }
 
     /// The nodes stay members, and keep the logs that cannot move.
-    fn rebuild(&mut self, mut placer: Placer<'_>, dead: &[NodeId]) -> Result<Moves, Refusal> {
+    fn rebuild(
+        &mut self,
+        mut placer: Placer<'_>,
+        dead: &[NodeId],
+        is_automatic: bool,
+    ) -> Result<Moves, Refusal> {
         let (_, left) = rebuild(self.catalog, self.health, &mut placer, dead);
-        let moves = self.moves(&placer, placer.targets(), Vec::new(), Vec::new())?;
+        let targets = match is_automatic {
+            true => self.harmless_targets(&placer),
+            false => placer.targets(),
+        };
+        let moves = self.moves(&placer, targets, Vec::new(), Vec::new())?;
         let names = self.catalog.names(dead);
         if moves.targets.is_empty() && left.is_empty() {
             let (reason, fix) = (
@@ -138,7 +148,7 @@ impl Planner<'_> {
     /// Rebuilds those of the nodes that have failed, or first cancels an operation that is in the way.
     pub(super) fn replace_dead(&mut self, nodes: &[NodeId]) -> Result<Edit, Refusal> {
         let mut dead = nodes.to_vec();
-        dead.retain(|node| self.has_failed(*node));
+        dead.retain(|it| self.has_failed(*it) && !self.catalog.is_in_contact(*it, self.health));
         let names = self.catalog.names(&dead);
         if let Some(id) = self.operation_in_the_way(&dead) {
             let edit = self.cancel(id)?;
@@ -148,7 +158,7 @@ impl Planner<'_> {
         self.require_idle()?;
         self.plan.summary = format!("rebuild the replicas of {names} (dead)");
         let placer = Placer::new(self.catalog, self.health, &[], &dead).with_reserve();
-        let moves = self.rebuild(placer, &dead)?;
+        let moves = self.rebuild(placer, &dead, true)?;
         Ok(self.automatic(moves))
     }
 
@@ -205,12 +215,27 @@ impl Planner<'_> {
             placer.repair();
             self.plan.summary = "heal: repair racks and relieve disks".into();
         }
-        let moves = self.moves(&placer, placer.targets(), Vec::new(), Vec::new())?;
+        let targets = self.harmless_targets(&placer);
+        let moves = self.moves(&placer, targets, Vec::new(), Vec::new())?;
         if moves.targets.is_empty() || self.catalog.heal_after_ms.is_none() {
             let (reason, fix) = ("there is nothing to heal", "see 'ringwood status'");
             return Err(Refusal::new(Check::NotFound, reason, fix));
         }
         Ok(self.automatic(moves))
+    }
+
+    /// The placer's moves, without those after which a log would survive the loss of fewer racks.
+    fn harmless_targets(&self, placer: &Placer<'_>) -> BTreeMap<GroupId, Vec<NodeId>> {
+        let (racks, mut targets) = (self.catalog.racks_with(&[]), placer.targets());
+        let tolerance = |voters: &[NodeId]| {
+            let works = |it: &&NodeId| self.health.is_in_contact(**it, voters);
+            let live = Vec::from_iter(voters.iter().filter(works).copied());
+            racks.tolerance_of(&live, voters.len())
+        };
+        targets.retain(|group, to| {
+            !racks.are_used() || tolerance(to) >= tolerance(self.catalog.origin_of(*group))
+        });
+        targets
     }
 
     fn automatic(&self, moves: Moves) -> Edit {

@@ -28,7 +28,11 @@ impl Watched {
     fn pass(&mut self, seconds: u64, down: &[u64]) -> Vec<String> {
         let (cluster, mut made) = (&mut self.cluster, Vec::new());
         cluster.health.down = down.iter().copied().map(NodeId).collect();
-        let states = down.iter().map(|id| (NodeId(*id), State::Left)).collect();
+        let state = |id| match cluster.health.gossiping.contains(&id) {
+            true => (id, State::Alive),
+            false => (id, State::Left),
+        };
+        let states = down.iter().map(|id| state(NodeId(*id))).collect();
         for _ in 0..seconds {
             self.seconds += 1;
             let now = Nanos::from_millis(1000 * self.seconds);
@@ -189,7 +193,44 @@ fn a_broken_link_neither_carries_a_copy_nor_restarts_a_rebuild() {
     (it.is_slow, it.cluster.health.leaders) = (true, [(GroupId(1), NodeId(4))].into());
     break_n4(&mut it.cluster, "link");
     assert_eq!(it.pass(20, &[1]).len(), 1);
-    assert_eq!(it.cluster.holders(1), [1, 3, 4, 5, 6]);
+    assert_eq!(it.cluster.holders(1), [1, 3, 4, 5]);
+}
+
+#[test]
+fn a_running_node_is_rebuilt_only_if_it_is_cut_off_from_a_majority() {
+    // The nodes of rack a that are cut off from others, those others, and the nodes that the leader cannot ask.
+    for (cut, from, unasked, is_rebuilt) in [
+        (&[1, 4][..], &[2, 5][..], &[][..], false),
+        (&[1, 4], &[2, 5], &[2, 5], false),
+        (&[4], &[2], &[], false),
+        (&[4], &[1, 2, 3, 5, 6], &[4], true),
+    ] {
+        let mut it = Watched::new(Cluster::in_racks("abcabc"));
+        it.cluster.create_topic("t", 12, replicas(3));
+        let health = &mut it.cluster.health;
+        health.gossiping = (1..=6).map(NodeId).collect();
+        for (a, b) in cut.iter().flat_map(|a| from.iter().map(move |b| (*a, *b))) {
+            for (node, peer) in [(a, b), (b, a)] {
+                let reports = health.obstacles.entry(NodeId(node)).or_default();
+                reports.extend(
+                    (!unasked.contains(&node)).then_some(Obstacle::BrokenLink(NodeId(peer))),
+                );
+            }
+        }
+        let made = it.pass(60, unasked);
+        assert_eq!(!made.is_empty(), is_rebuilt, "{cut:?}, {from:?}: {made:?}");
+        assert_eq!(it.cluster.state().rack_risks(), []);
+    }
+}
+
+#[test]
+fn a_full_disk_is_not_relieved_at_the_cost_of_a_rack() {
+    let mut it = Watched::new(Cluster::in_racks("abca"));
+    it.cluster.create_topic("t", 6, replicas(3));
+    it.cluster.set_sizes(100);
+    (1..=4).for_each(|id| it.cluster.set_free(id, if id == 3 { 400 } else { 9_000 }));
+    it.pass(60, &[]);
+    assert_eq!(it.cluster.state().rack_risks(), []);
 }
 
 #[test]
