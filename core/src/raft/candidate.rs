@@ -102,6 +102,9 @@ impl Raft {
             self.wait_for_leader();
             return;
         }
+        if self.now < self.candidate_due {
+            return self.timers.set(Timer::Election, self.candidate_due);
+        }
         if self.hard_pending.is_some() && self.hard.vote.is_some() {
             // The vote is not durable, so it has not been sent. A new term would restart that wait,
             // forever if the disk is slower than the election timeout.

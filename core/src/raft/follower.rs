@@ -190,7 +190,7 @@ impl Raft {
         self.heard_at = Some(self.now);
         self.loss = None;
         self.attempt_count = 0;
-        self.candidacy_count = 0;
+        (self.candidacy_count, self.candidate_due) = (0, Nanos(0));
         self.wait_for_leader();
         true
     }

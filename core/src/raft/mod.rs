@@ -149,6 +149,8 @@ pub struct Raft {
     attempt_count: u32,
     /// Candidacies since a leader was last heard, including the current one.
     candidacy_count: u32,
+    /// No election starts before this time, by which the candidate that has this vote can have announced its win.
+    candidate_due: Nanos,
     /// The latest ReadIndex round. Never reset; see `read.rs`.
     round: u64,
     faults: Faults,
@@ -211,6 +213,7 @@ impl Raft {
             jitter: 0,
             attempt_count: 0,
             candidacy_count: 0,
+            candidate_due: Nanos(0),
             round: 0,
             faults: Faults::default(),
             recovery: None,
@@ -458,6 +461,14 @@ impl Raft {
             && let Some(progress) = leader.progress_mut(peer)
         {
             progress.set_round_trip(round_trip);
+        }
+    }
+
+    /// Call it after a vote request. If the candidate has got the vote, it gets time for this round trip.
+    pub(crate) fn await_candidate(&mut self, candidate: NodeId, round_trip: Nanos) {
+        if self.leader.is_none() && self.hard.vote == Some(candidate) {
+            self.candidate_due =
+                (self.now).after(Nanos(timer::ROUND_TRIPS_PER_WAIT * round_trip.0));
         }
     }
 

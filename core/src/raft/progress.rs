@@ -23,7 +23,7 @@
 use std::collections::VecDeque;
 
 use super::message::BlockId;
-use super::timer::Timeouts;
+use super::timer::{ROUND_TRIPS_PER_WAIT, Timeouts};
 use crate::bugs::{self, Bug};
 use crate::id::{Index, Nanos};
 use crate::limits::{FRAME_PAYLOAD_SIZE_MAX, PEER_WINDOW_COUNT, PEER_WINDOW_SIZE};
@@ -170,6 +170,11 @@ impl Progress {
         self.in_flight_size
     }
 
+    /// A wait for this peer: `base`, or longer if the peer is far.
+    pub(super) fn wait(&self, base: Nanos) -> Nanos {
+        base.max(Nanos(ROUND_TRIPS_PER_WAIT * self.round_trip.0))
+    }
+
     pub(super) fn set_round_trip(&mut self, round_trip: Nanos) {
         self.round_trip = round_trip;
     }
@@ -177,7 +182,7 @@ impl Progress {
     /// The retransmission timeout, before backoff. It is longer for a follower that is further away
     /// than the quorum, so that blocks are not resent before it can reply.
     fn resend(&self, timeouts: &Timeouts) -> Nanos {
-        timeouts.resend().max(Nanos(4 * self.round_trip.0))
+        self.wait(timeouts.resend())
     }
 
     pub(crate) fn round(&self) -> u64 {

@@ -7,6 +7,9 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 use crate::id::Nanos;
 
+/// The timeouts follow the nearest quorum. A wait for one peer, which may be farther, lasts at least this many round trips.
+pub(super) const ROUND_TRIPS_PER_WAIT: u64 = 4;
+
 /// Raft's timeouts, which the shard derives from measurements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timeouts {

@@ -1,5 +1,5 @@
 //! Leadership transfer (thesis 3.10). The leader stops proposing, waits for the target to catch up, and sends
-//! it TimeoutNow. It aborts after one election timeout. The shard decides when to transfer, and to whom.
+//! it TimeoutNow. It aborts after one election timeout, or later if the target is far. The shard decides when to transfer, and to whom.
 
 use super::timer::Timer;
 use super::{After, Loss, Message, Outbox, Output, Raft, RoleState, TransferRefusal};
@@ -40,15 +40,15 @@ impl Raft {
             .progress(to)
             .filter(|_| is_voter)
             .ok_or(TransferRefusal::UnknownVoter)?;
-        let heard_at = progress.heard_at();
-        if heard_at.after(election) <= self.now {
+        let (heard_at, wait) = (progress.heard_at(), progress.wait(election));
+        if heard_at.after(wait) <= self.now {
             return Err(TransferRefusal::Silent { heard_at });
         }
         leader.handover = Some(Handover {
             to,
             is_timeout_now_sent: false,
         });
-        self.timers.set(Timer::Transfer, self.now.after(election));
+        self.timers.set(Timer::Transfer, self.now.after(wait));
         self.maybe_hand_over(out);
         Ok(())
     }

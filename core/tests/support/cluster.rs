@@ -1,9 +1,10 @@
-//! Several nodes on a perfect network, with one clock.
+//! Several nodes on a network without losses, with one clock.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::client::{AppendReply, FetchReply};
 use ringwood_core::frame::code::{FetchOutcome, Outcome, ReadMode};
@@ -35,6 +36,10 @@ pub(crate) struct Cluster {
     pub(crate) cut: BTreeSet<(usize, usize)>,
     /// A node whose disk completes nothing.
     pub(crate) hung: Option<usize>,
+    /// A node, and the time that its frames take in each direction.
+    pub(crate) far: Option<(usize, Nanos)>,
+    /// Those frames, each with its arrival and its receiver.
+    delayed: VecDeque<(Nanos, usize, (ConnectionId, Bytes))>,
     /// Open connections, as (from, to).
     links: BTreeSet<(usize, usize)>,
     /// Number of connections that real clients have opened.
@@ -67,6 +72,8 @@ impl Cluster {
             inbound_only: None,
             cut: BTreeSet::new(),
             hung: None,
+            far: None,
+            delayed: VecDeque::new(),
             links: BTreeSet::new(),
             remote_count: 0,
             last_request: (0, 0),
@@ -152,6 +159,9 @@ impl Cluster {
                 let shards = self.nodes.iter().flat_map(|node| &node.shard);
                 shards.map(Shard::deadline).min().unwrap_or(soon).max(soon)
             };
+            while let Some((_, to, frame)) = self.delayed.pop_front_if(|it| it.0 <= self.now) {
+                self.nodes[to].inbox.push(frame);
+            }
             for node in 0..self.nodes.len() {
                 self.nodes[node].now = self.now;
                 if self.nodes[node].is_running() {
@@ -201,7 +211,13 @@ impl Cluster {
                 && !is_blocked
                 && !self.cut.contains(&(node, peer))
             {
-                self.nodes[peer].inbox.push((connection(node, lane), frame));
+                let frame = (connection(node, lane), frame);
+                match self.far.filter(|it| [node, peer].contains(&it.0)) {
+                    Some((_, delay)) => {
+                        self.delayed.push_back((self.now.after(delay), peer, frame))
+                    }
+                    None => self.nodes[peer].inbox.push(frame),
+                }
             }
         }
     }

@@ -265,7 +265,7 @@ impl Node {
         self.step(Input::TurnEnd);
     }
 
-    pub(super) fn step(&mut self, input: Input<'_>) {
+    pub(crate) fn step(&mut self, input: Input<'_>) {
         self.call(|shard, now, effects| shard.step(now, input, effects));
     }
 

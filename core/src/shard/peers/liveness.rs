@@ -204,6 +204,12 @@ impl Liveness {
         link.map_or(Nanos(0), |link| link.round_trips.quantile(500))
     }
 
+    /// A round trip to a peer that load has hardly lengthened; zero when it was never measured.
+    pub(crate) fn distance(&self, peer: NodeId) -> Nanos {
+        let link = self.links.get(&peer);
+        link.map_or(Nanos(0), |link| link.round_trips.quantile(100))
+    }
+
     /// Whether a peer is connected and was heard within the timeout. A connection alone outlives a
     /// dead machine by seconds.
     pub(crate) fn is_heard(&self, now: Nanos, peer: NodeId) -> bool {

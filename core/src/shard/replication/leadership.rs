@@ -63,6 +63,9 @@ impl Replication<'_> {
         let liveness = &self.peers.liveness;
         let troubled = liveness.troubled(now);
         let others = |at: usize| self.replicas.groups[slots[at]].raft().membership().others();
+        let me = self.cx.config.me;
+        let must_leave =
+            |slot| is_leaving || !unlinked.is_empty() || self.can_lead(slot, me).is_err();
         let can_take = |at: usize, peer| {
             let (slot, group) = (slots[at], &self.replicas.groups[slots[at]]);
             // Without a writable or faster quorum no leader is better than another, so only a drain moves it.
@@ -73,6 +76,10 @@ impl Replication<'_> {
             };
             let is_fit = |it| self.is_caught_up(slot, it) && self.can_lead(slot, it).is_ok();
             let is_acceptable = match self.can_lead(slot, peer) {
+                Ok(()) if self.is_far(slot, peer) && group.log().assigned.is_empty() => {
+                    let is_near = |it| is_fit(it) && !self.is_far(slot, it);
+                    must_leave(slot) && self.successor(slot, is_near).is_none()
+                }
                 Ok(()) => true,
                 Err(_) if !is_leaving || self.successor(slot, is_fit).is_some() => false,
                 Err(Obstacle::DiskFull) => is_drained && !self.replicas.has_writable_quorum(group),
@@ -89,7 +96,7 @@ impl Replication<'_> {
             helps && is_linked && is_acceptable && self.is_caught_up(slot, peer)
         };
         let epoch = self.replicas.quiescence.change_count;
-        let (me, mut handed_over) = (self.cx.config.me, Vec::new());
+        let mut handed_over = Vec::new();
         let fails_clients = self.judge(me, Duty::LeadTiered).is_err_and(affects_clients);
         if (fails_clients || !unlinked.is_empty()) && !is_leaving {
             let is_better = |at: usize, peer| {

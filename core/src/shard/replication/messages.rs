@@ -60,6 +60,13 @@ impl Replication<'_> {
             raft::Message::AppendAck { term, .. } => {
                 self.replicas().pass_to_raft(slot, term, step);
             }
+            raft::Message::VoteRequest { pre: false, .. } => {
+                let round_trip = self.peers.liveness.round_trip(from);
+                self.replicas().with_raft(slot, |raft, out| {
+                    step(raft, out);
+                    raft.await_candidate(from, round_trip);
+                });
+            }
             // Elections persist hard state.
             _ => self.replicas().with_raft(slot, step),
         }

@@ -1,12 +1,18 @@
 //! What a shard knows against itself and its peers, and which peer should therefore take over a log.
 
+use std::cmp::Reverse;
+
 use super::Replication;
 use super::balance::LAG_SIZE_MAX;
 use crate::fitness::{self, Duty, FAULT_AFTER, Obstacle};
-use crate::id::NodeId;
+use crate::id::{Nanos, NodeId};
 use crate::raft::Progress;
 use crate::shard::common::Slot;
 use crate::shard::peers::WRITE_TIME_MAX;
+
+/// A far peer's round trip is this many times that of the leader's nearest majority, and this much longer.
+const FAR_FACTOR: u64 = 4;
+const FAR_MARGIN: Nanos = Nanos::from_millis(5);
 
 impl Replication<'_> {
     /// The obstacles of this node or a peer, without its links and what the catalog records.
@@ -50,8 +56,16 @@ impl Replication<'_> {
         })
     }
 
+    /// Whether commits would be much slower if this peer led. Any majority of the peer includes a node of this node's
+    /// nearest one, so this node's own round trips show that. A voter that is down keeps counting as near.
+    pub(super) fn is_far(&self, slot: Slot, peer: NodeId) -> bool {
+        let (liveness, raft) = (&self.peers.liveness, self.replicas.groups[slot].raft());
+        let Reverse(own) = (raft.membership()).reached(|it| Reverse(liveness.distance(it)));
+        liveness.distance(peer) > Nanos(FAR_FACTOR * own.0).after(FAR_MARGIN)
+    }
+
     /// The best live voter to take over a log that this node leads, among those for which a transfer `helps`.
-    /// It is unfit to lead only if no fit one is current.
+    /// It is unfit to lead only if no fit one is current, and far only if no near one is as fit.
     pub(super) fn successor(&self, slot: Slot, helps: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let raft = Some(self.replicas.groups[slot].raft()).filter(|it| it.is_leader())?;
         let is_heard = |peer| self.peers.liveness.is_heard(self.cx.now, peer);
@@ -59,7 +73,15 @@ impl Replication<'_> {
             let can_win = self.judge(peer, Duty::Vote).is_ok();
             let (is_current, verdict) = (self.is_caught_up(slot, peer), self.can_lead(slot, peer));
             let matched = raft.progress(peer).map(Progress::matched);
-            (can_win, is_current, verdict.is_ok(), verdict.err(), matched)
+            let is_near = !self.is_far(slot, peer);
+            (
+                can_win,
+                is_current,
+                verdict.is_ok(),
+                verdict.err(),
+                is_near,
+                matched,
+            )
         };
         let peers = raft.membership().others();
         let able = peers.filter(|it| raft.voters().contains(it) && is_heard(*it) && helps(*it));

@@ -6,6 +6,7 @@ mod catch_up_reads;
 mod clocks;
 mod cluster_state;
 mod disk_stall;
+mod distance;
 mod divergence;
 mod expired_certificates;
 mod fencing;
