@@ -371,6 +371,16 @@ impl Client {
         self.rpc.assert_counts();
     }
 
+    /// A connection has finished a step of its opening at this time, or has carried a part of a frame. The waits for it
+    /// start again, so that no link is too far or too slow.
+    #[doc(hidden)]
+    pub fn on_progress(&mut self, at: Nanos, connection: ConnectionId) {
+        self.rpc.on_progress(at, connection);
+        if let Some(endpoint) = self.session.on_progress(at, connection) {
+            (self.surveys.iter_mut()).for_each(|it| it.on_progress(at, endpoint));
+        }
+    }
+
     /// Like [`Input::Received`], for a frame that a shard has passed through memory, with the slices of its
     /// payload. [`Effects::take_blocks`] returns fetched blocks without a copy.
     #[doc(hidden)]

@@ -72,6 +72,8 @@ struct Awaiting {
     connection: ConnectionId,
     /// Since when the connection has not replied.
     since: Nanos,
+    /// Since when it has not even carried a part of a frame.
+    still_since: Nanos,
     request_count: usize,
     flow: Flow,
 }
@@ -79,7 +81,7 @@ struct Awaiting {
 /// The fetch replies that have arrived on a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Flow {
-    /// When the last one arrived.
+    /// When the last one arrived, or a part of any frame got through.
     pub(super) heard_at: Nanos,
     /// When the newest of their requests was sent.
     pub(super) asked_at: Nanos,
@@ -138,6 +140,7 @@ impl Rpc {
             None => self.awaiting.push(Awaiting {
                 connection,
                 since: now,
+                still_since: now,
                 request_count: 1,
                 flow: Flow::default(),
             }),
@@ -249,6 +252,12 @@ impl Rpc {
         }
     }
 
+    pub(super) fn on_progress(&mut self, at: Nanos, connection: ConnectionId) {
+        if let Some(it) = (self.awaiting.iter_mut()).find(|it| it.connection == connection) {
+            (it.still_since, it.flow.heard_at) = (it.still_since.max(at), it.flow.heard_at.max(at));
+        }
+    }
+
     pub(super) fn round_trip(&self, connection: ConnectionId) -> Nanos {
         self.round_trips
             .get(&connection)
@@ -274,7 +283,7 @@ impl Rpc {
         };
         let awaiting = &mut self.awaiting[at];
         self.append_count -= usize::from(purpose.is_append());
-        awaiting.since = now;
+        (awaiting.since, awaiting.still_since) = (now, now);
         awaiting.request_count -= 1;
         if awaiting.request_count == 0 {
             self.awaiting.swap_remove(at);
@@ -325,14 +334,14 @@ impl Rpc {
         self.position(connection).map(|at| self.awaiting[at].since)
     }
 
-    /// A connection that has had outstanding requests for `silence` without replying.
+    /// A connection that has had outstanding requests for `silence` without any progress.
     pub(super) fn silent(&self, now: Nanos, silence: Nanos) -> Option<ConnectionId> {
-        let silent = (self.awaiting.iter()).filter(|it| it.since.after(silence) <= now);
+        let silent = (self.awaiting.iter()).filter(|it| it.still_since.after(silence) <= now);
         silent.map(|it| it.connection).min()
     }
 
-    /// The earliest `awaiting_since` of all connections.
+    /// The earliest time since which a connection with outstanding requests has made no progress.
     pub(super) fn oldest_awaiting(&self) -> Option<Nanos> {
-        self.awaiting.iter().map(|it| it.since).min()
+        self.awaiting.iter().map(|it| it.still_since).min()
     }
 }

@@ -31,13 +31,13 @@ use crate::placement::Placement;
 /// The most addresses kept, both configured and learned from welcomes.
 pub const ADDRESS_COUNT_MAX: usize = 256;
 
-/// Time allowed from dialling to the welcome.
+/// Time allowed for each step from dialling to the welcome.
 const GREETING_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 
 /// A connection that stayed open for this long resets the reconnect backoff.
 const STABLE_AFTER: Nanos = Nanos::from_millis(1_000);
 
-/// A connection with outstanding requests is closed after this long without a reply. It exceeds the longest
+/// A connection with outstanding requests is closed after this long without progress. It exceeds the longest
 /// wait of a fetch and the longest election timeout.
 pub(super) const SILENCE_MAX: Nanos = Nanos::from_millis(5_000);
 
@@ -419,6 +419,15 @@ impl Session {
             };
             rpc.send(connection, &hello, effects);
         }
+    }
+
+    /// Restarts the wait for a welcome. Returns the connection's endpoint.
+    pub(super) fn on_progress(&mut self, at: Nanos, connection: ConnectionId) -> Option<usize> {
+        let endpoint = self.by_connection(connection)?;
+        if let State::Opening { deadline, .. } = &mut self.endpoints[endpoint].state {
+            *deadline = at.after(GREETING_TIMEOUT).max(*deadline);
+        }
+        Some(endpoint)
     }
 
     /// A connection is gone. Returns whether it was known.

@@ -1,6 +1,6 @@
 //! Collects the status of every node.
 //!
-//! A survey ends when all nodes have replied or failed, or at its timeout. It never fails as a whole.
+//! A survey ends when all nodes have replied or failed, or when the others have made no progress for its timeout. It never fails as a whole.
 
 use super::effects::{Effect, Effects};
 use super::rpc::{Purpose, Rpc};
@@ -36,6 +36,7 @@ struct Target {
 #[derive(Debug)]
 pub(super) struct Survey {
     token: u64,
+    timeout: Nanos,
     deadline: Nanos,
     wish: Wish,
     targets: Vec<Target>,
@@ -68,6 +69,7 @@ impl Survey {
         Self {
             token,
             wish,
+            timeout,
             deadline: now.after(timeout),
             targets,
         }
@@ -75,6 +77,12 @@ impl Survey {
 
     pub(super) fn deadline(&self) -> Nanos {
         self.deadline
+    }
+
+    pub(super) fn on_progress(&mut self, at: Nanos, endpoint: usize) {
+        if (self.targets.iter()).any(|it| it.endpoint == endpoint && it.result.is_none()) {
+            self.deadline = self.deadline.max(at.after(self.timeout));
+        }
     }
 
     /// Sends the request to newly connected nodes. Returns whether the survey has finished.

@@ -47,6 +47,8 @@ use crate::security::audit::Actor;
 const QUERY_TIME: Duration = Duration::from_secs(3);
 /// The same for a change, which surveys the nodes, commits, and waits until they have applied it.
 const CHANGE_TIME: Duration = Duration::from_secs(8);
+/// A node takes 2 s to report that the catalog has no quorum.
+const OVERVIEW_SILENCE_MAX: Duration = Duration::from_secs(4);
 
 impl Client {
     pub(crate) async fn query<T: Reply>(&self, request: Request) -> Result<T, CatalogError> {
@@ -62,6 +64,19 @@ impl Client {
             return self.query(Request::Overview).await;
         }
         Ok(overview)
+    }
+
+    /// Like [`overview_with_sizes`](Self::overview_with_sizes), for a report that can do without it. `None` after an
+    /// error, or if the nodes stay silent.
+    #[doc(hidden)]
+    pub async fn try_overview(&self) -> Option<Overview> {
+        let progress_at = || self.shared().calls.progress_at();
+        let overview = super::progress::watch(
+            progress_at,
+            OVERVIEW_SILENCE_MAX,
+            self.overview_with_sizes(),
+        );
+        overview.await.ok()?.ok()
     }
 
     /// Like [`overview`](Self::overview), with each [`LogView::size`] that is known.

@@ -11,7 +11,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::caller::{Caller, Failure, Fault, Next};
 use ringwood_core::catalog::{Change, Check, Refusal};
-use ringwood_core::id::{ClusterId, NodeId};
+use ringwood_core::id::{ClusterId, Nanos, NodeId};
 use ringwood_core::lease::Command;
 use ringwood_core::topology::are_foreign;
 use serde::de::IgnoredAny;
@@ -24,11 +24,13 @@ use tokio::time::{sleep, timeout};
 
 use super::channel::{Channel, ForeignNode};
 use super::nanos;
+use super::progress::Progress;
 use super::reply::{AnyReply, Decoder, Reply};
 use crate::clock;
 use crate::security::Tls;
 use crate::threading::lock;
 
+/// How long each step of opening a connection may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Writes in progress. With many more, they would push each other out of the catalog's window of
 /// decisions, and have to start again.
@@ -72,7 +74,8 @@ impl From<Failure> for CatalogError {
     }
 }
 
-type Slot = Arc<tokio::sync::Mutex<Vec<Channel>>>;
+/// The connections to one address, and their progress.
+type Slot = (Arc<tokio::sync::Mutex<Vec<Channel>>>, Progress);
 
 #[derive(Debug, Default)]
 struct Nodes {
@@ -129,6 +132,13 @@ impl Calls {
     /// Each connection ends with its last request.
     pub(super) fn disconnect(&self) {
         lock(&self.nodes).channels.clear();
+    }
+
+    /// When any of the connections last made progress.
+    pub(super) fn progress_at(&self) -> Nanos {
+        let nodes = lock(&self.nodes);
+        let times = nodes.channels.values().map(|it| it.1.last_at());
+        times.max().unwrap_or_default()
     }
 
     /// Drops `work` when the client closes.
@@ -289,21 +299,22 @@ impl Calls {
         let addresses = lock(&self.nodes).addresses.to_vec();
         let asks = Vec::from_iter(addresses.into_iter().map(|address| {
             Box::pin(async move {
-                let channel = self.channel(&address, false).await.map_err(drop)?;
-                let revision = channel
-                    .call::<u64>(&Request::Revision)
+                let channel = self
+                    .channel(&address, false, CONNECT_TIMEOUT)
                     .await
                     .map_err(drop)?;
+                let revision = timeout(CONNECT_TIMEOUT, channel.call::<u64>(&Request::Revision));
+                let revision = revision.await.map_err(drop)?.map_err(drop)?;
                 revision.map(|_| self.prefer(&address)).map_err(drop)
             })
         }));
-        !asks.is_empty() && matches!(timeout(CONNECT_TIMEOUT, select_ok(asks)).await, Ok(Ok(_)))
+        !asks.is_empty() && select_ok(asks).await.is_ok()
     }
 
     /// Sends a request about one node to that node, once.
     pub(super) async fn call_local<T: Reply>(&self, address: &str, request: Local) -> Option<T> {
         let ask = async {
-            self.channel(address, false)
+            self.channel(address, false, self.timeout)
                 .await?
                 .call(&Request::Local(request))
                 .await
@@ -318,10 +329,7 @@ impl Calls {
         request: Local,
         data: &[u8],
     ) -> Option<Result<T, CallError>> {
-        let channel = timeout(CONNECT_TIMEOUT, self.channel(address, false))
-            .await
-            .ok()?
-            .ok()?;
+        let channel = self.channel(address, false, CONNECT_TIMEOUT).await.ok()?;
         let request = serde_json::to_vec(&Request::Local(request)).expect("plain data");
         let call = channel.send([&request[..], b"\0", data].concat(), T::decode);
         Some(
@@ -340,8 +348,8 @@ impl Calls {
         request: Value,
         wait: Duration,
     ) -> Result<Value, CatalogError> {
-        let channel = match timeout(CONNECT_TIMEOUT, self.channel(address, true)).await {
-            Ok(Ok(channel)) if channel.node == node => channel,
+        let channel = match self.channel(address, true, CONNECT_TIMEOUT).await {
+            Ok(channel) if channel.node == node => channel,
             _ => return Err(CatalogError::Unreachable(address.into())),
         };
         let request = Request::Local(Local::Listener(request));
@@ -365,7 +373,7 @@ impl Calls {
         let mut was_stamped = false;
         let ask = async {
             let is_long_poll = matches!(request, Request::WatchLease { .. });
-            let channel = timeout(CONNECT_TIMEOUT, self.channel(address, is_long_poll)).await??;
+            let channel = self.channel(address, is_long_poll, CONNECT_TIMEOUT).await?;
             // Release 0.1.1 would report success, because it knows no higher feature level.
             if let Request::Plan(Some(Change::Upgrade))
             | Request::Apply {
@@ -405,11 +413,16 @@ impl Calls {
         (was_stamped, result)
     }
 
-    async fn channel(&self, address: &str, is_long_poll: bool) -> io::Result<Channel> {
-        let ((cluster, identity), slot) = {
+    async fn channel(
+        &self,
+        address: &str,
+        is_long_poll: bool,
+        silence_max: Duration,
+    ) -> io::Result<Channel> {
+        let ((cluster, identity), (slot, progress)) = {
             let mut nodes = lock(&self.nodes);
             let slot = nodes.channels.entry((address.to_owned(), is_long_poll));
-            let slot = Arc::clone(slot.or_default());
+            let slot = slot.or_default().clone();
             (nodes.cluster, slot)
         };
         let choose = move |open: &mut Vec<Channel>| {
@@ -420,21 +433,22 @@ impl Calls {
         if let Some(channel) = slot.try_lock().ok().and_then(|mut it| choose(&mut it)) {
             return Ok(channel);
         }
-        let (address, tls) = (address.to_owned(), self.tls.clone());
+        let (address, tls, own) = (address.to_owned(), self.tls.clone(), progress.clone());
         // The socket must outlive the caller's runtime, and a caller that pauses must not hold the lock.
         let opened = self.in_task(async move {
             let mut open = slot.lock().await;
             if let Some(channel) = choose(&mut open) {
                 return Ok(channel);
             }
-            let channel = Box::pin(Channel::open(&address, cluster, tls)).await?;
+            let channel = Box::pin(Channel::open(&address, cluster, tls, own)).await?;
             if ![0, channel.identity].contains(&identity) {
                 return Err(io::Error::other(ForeignNode));
             }
             open.push(channel.clone());
             Ok(channel)
         });
-        (opened.await).unwrap_or_else(|| Err(io::Error::other(CatalogError::Closed)))
+        (progress.watch(silence_max, opened).await?)
+            .unwrap_or_else(|| Err(io::Error::other(CatalogError::Closed)))
     }
 
     pub(super) fn prefer(&self, address: &str) {
@@ -454,7 +468,7 @@ async fn thousands_of_long_polls_get_enough_connections() {
     let builder = super::Client::builder().endpoints(cluster.endpoints());
     let (client, address) = (builder.connect().await.unwrap(), &cluster.endpoints()[0]);
     let calls = &client.shared().calls;
-    let polls = (0..2500).map(|_| calls.channel(address, true));
+    let polls = (0..2500).map(|_| calls.channel(address, true, Duration::MAX));
     let polls = futures_util::future::try_join_all(polls).await.unwrap();
     assert_eq!(polls.iter().filter(|it| it.has_room()).count(), 500);
 }

@@ -16,6 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::connection::{Connection, READ_SIZE};
 use super::dial;
+use super::progress::Progress;
 use super::reply::{AnyReply, Decoder, Reply};
 use crate::security::Tls;
 
@@ -45,14 +46,22 @@ pub(crate) struct Channel {
 }
 
 impl Channel {
-    /// Connects, without a timeout. A node of release 0.1.0 gives [`io::ErrorKind::Unsupported`].
+    /// Connects, without a timeout, and reports to `progress` while it is open. A node of release 0.1.0 gives [`io::ErrorKind::Unsupported`].
     pub(crate) async fn open(
         address: &str,
         cluster: ClusterId,
         tls: Option<Tls>,
+        progress: Progress,
     ) -> io::Result<Self> {
-        let mut connection =
-            Connection::dial(address, cluster, tls, v2::VERSION_6, Duration::MAX).await?;
+        let mut connection = Connection::dial(
+            address,
+            cluster,
+            tls,
+            v2::VERSION_6,
+            Duration::MAX,
+            progress,
+        )
+        .await?;
         let node = connection.receive(|message, _| match message {
             Message::Welcome(welcome) => Some(NodeId(welcome.node.to_native())),
             _ => None,

@@ -17,6 +17,7 @@ use ringwood_core::id::ClusterId;
 use tokio::io::AsyncWriteExt;
 
 use super::dial;
+use super::progress::Progress;
 use super::stream::Stream;
 use crate::security::{Session, Tls};
 
@@ -35,6 +36,7 @@ pub struct Connection {
     /// The cluster identity that the node has named, or 0.
     pub(super) identity: u64,
     timeout: Duration,
+    progress: Progress,
 }
 
 /// Why a [`Connection`] failed. The text follows the node's address: see [`at`](Self::at).
@@ -74,7 +76,9 @@ impl Connection {
         tls: Option<Tls>,
         timeout: Duration,
     ) -> Result<(Self, Welcome), ConnectionError> {
-        let mut connection = Self::dial(address, cluster, tls, v2::VERSION, timeout).await?;
+        let progress = Progress::default();
+        let mut connection =
+            Self::dial(address, cluster, tls, v2::VERSION, timeout, progress).await?;
         let welcome = connection.receive(|message, _| match message {
             Message::Welcome(body) => Some(Welcome::owned(body)),
             _ => None,
@@ -90,6 +94,7 @@ impl Connection {
         tls: Option<Tls>,
         version_max: u8,
         timeout: Duration,
+        progress: Progress,
     ) -> Result<Self, ConnectionError> {
         let tag = ClusterTag::of(cluster);
         let hello = Hello {
@@ -100,7 +105,8 @@ impl Connection {
             ..Hello::default()
         };
         let policy = TagPolicy::Exact(tag);
-        let greeted = dial::connect(address.to_owned(), frame(tag, &hello), policy, tls, timeout);
+        let (address, hello) = (address.to_owned(), frame(tag, &hello));
+        let greeted = dial::connect(address, hello, policy, tls, timeout, progress.clone());
         let greeted = greeted.await.map_err(|error| match error.kind() {
             ErrorKind::WouldBlock | ErrorKind::ConnectionReset => ConnectionError::Read(error),
             _ if is_tls_failure(&error) => ConnectionError::Read(error),
@@ -117,6 +123,7 @@ impl Connection {
             is_v2: false,
             identity: 0,
             timeout,
+            progress,
         })
     }
 
@@ -197,6 +204,7 @@ impl Connection {
         if self.buffer.is_empty() {
             return Err(ConnectionError::Closed);
         }
+        self.progress.note();
         self.assembler.take_released().for_each(drop);
         self.assembler
             .push(dial::decrypt(&mut self.tls, &mut self.buffer)?);

@@ -17,10 +17,11 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::local;
+use super::progress::Progress;
 use super::stream::Stream;
 use crate::security::{Session, Tls};
 
-/// All attempts start within this time, which is half of what the protocol allows for a handshake.
+/// All attempts start within this time, which is half of what a client allows for a step of the handshake.
 const STAGGER: Duration = Duration::from_millis(500);
 
 const READ_SIZE: usize = 16 << 10;
@@ -61,15 +62,17 @@ pub(super) async fn connect(
     policy: TagPolicy,
     tls: Option<Tls>,
     limit: Duration,
+    progress: Progress,
 ) -> io::Result<Greeted> {
     let addresses: Vec<_> = lookup_host(&address).await?.collect();
+    progress.note();
     let start_tls = || tls.as_ref().map(|tls| tls.connect(&address)).transpose();
     for address in &addresses {
         if let Some(pipe) = local::connect(*address, &hello, start_tls)? {
-            return await_answer(Stream::Pipe(pipe), policy, limit, None).await;
+            return await_answer(Stream::Pipe(pipe), policy, limit, &progress, None).await;
         }
     }
-    connect_any(addresses, hello, policy, limit, start_tls).await
+    connect_any(addresses, hello, policy, limit, progress, start_tls).await
 }
 
 /// Returns the first connection whose hello is accepted. Failing that, prefers one that was opened
@@ -79,6 +82,7 @@ pub(super) async fn connect_any(
     hello: Bytes,
     policy: TagPolicy,
     limit: Duration,
+    progress: Progress,
     start_tls: impl Fn() -> io::Result<Option<Session>>,
 ) -> io::Result<Greeted> {
     let pause = STAGGER / addresses.len().max(1) as u32;
@@ -90,7 +94,8 @@ pub(super) async fn connect_any(
     ));
     loop {
         if let Some(address) = addresses.next() {
-            attempts.spawn(greet(address, hello.clone(), policy, limit, start_tls()?));
+            let (hello, progress) = (hello.clone(), progress.clone());
+            attempts.spawn(greet(address, hello, policy, limit, progress, start_tls()?));
         }
         let Ok(finished) = timeout(pause, attempts.join_next()).await else {
             continue;
@@ -114,14 +119,16 @@ async fn greet(
     hello: Bytes,
     policy: TagPolicy,
     limit: Duration,
+    progress: Progress,
     mut tls: Option<Session>,
 ) -> io::Result<Greeted> {
     let connected = timeout(limit, TcpStream::connect(address)).await;
     let mut stream = connected
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out"))??;
+    progress.note();
     stream.set_nodelay(true)?;
     stream.write_all(&encrypt(&mut tls, hello)).await?;
-    await_answer(Stream::Tcp(stream), policy, limit, tls).await
+    await_answer(Stream::Tcp(stream), policy, limit, &progress, tls).await
 }
 
 /// Reads until the first frame is complete or the stream ends.
@@ -129,6 +136,7 @@ async fn await_answer(
     mut stream: Stream,
     policy: TagPolicy,
     limit: Duration,
+    progress: &Progress,
     mut tls: Option<Session>,
 ) -> io::Result<Greeted> {
     let mut assembler = Assembler::new(policy);
@@ -141,6 +149,7 @@ async fn await_answer(
         if read(&mut stream, &mut buffer, limit).await? == 0 {
             break false;
         }
+        progress.note();
         let chunk = decrypt(&mut tls, &mut buffer)?;
         if let Some(tls) = &mut tls {
             stream.write_all(&tls.encrypt(&[])).await?;

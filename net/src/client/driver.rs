@@ -37,6 +37,9 @@ use crate::security::freshness::Freshness;
 /// Passes before other tasks of the runtime get a turn.
 const PASS_COUNT: usize = 16;
 
+/// The least time between two checks of the uploads.
+const UPLOAD_CHECK_INTERVAL: Nanos = Nanos::from_millis(500);
+
 /// The recipient of a token's result.
 enum Waiter {
     Batch(Arc<LogQueue>, Box<Filling>),
@@ -83,6 +86,7 @@ pub(super) struct Driver {
     sleep: Pin<Box<Sleep>>,
     /// The deadline that `sleep` is set to.
     asleep_until: Option<Nanos>,
+    uploads_checked_at: Nanos,
     /// Completes `connect` once the cluster is chosen.
     ready: Option<oneshot::Sender<Result<(), ConnectError>>>,
     /// The task ends once no request is pending.
@@ -121,6 +125,7 @@ impl Driver {
             idle_at: None,
             sleep: Box::pin(sleep_until(Instant::now())),
             asleep_until: None,
+            uploads_checked_at: Nanos(0),
             ready: Some(ready),
             closing: false,
             ended: Vec::new(),
@@ -300,6 +305,10 @@ impl Driver {
             let connection = *connection;
             let fault = match link.poll_read(cx) {
                 Read::Nothing => return true,
+                Read::Dialling(at) => {
+                    core.on_progress(at, connection);
+                    return true;
+                }
                 Read::Opened => {
                     core.step(now, Input::Connected { connection }, effects);
                     None
@@ -340,6 +349,18 @@ impl Driver {
             self.links.remove(&connection);
             self.shared.closed_count.fetch_add(1, Ordering::Relaxed);
             self.step(Input::Closed { connection, fault });
+        }
+    }
+
+    /// A reply cannot come before its request has got through, and no event reports that a socket's buffer drains.
+    fn check_uploads(&mut self, now: Nanos) {
+        if now.since(self.uploads_checked_at) >= UPLOAD_CHECK_INTERVAL {
+            self.uploads_checked_at = now;
+            for (connection, link) in &mut self.links {
+                if link.is_uploading() {
+                    self.core.on_progress(now, *connection);
+                }
+            }
         }
     }
 
@@ -544,6 +565,7 @@ impl Future for Driver {
             }
             this.write(cx);
             if this.poll_deadline(now, cx) {
+                this.check_uploads(now);
                 this.step(Input::Tick);
                 this.needs_pass = true;
             }
@@ -587,7 +609,7 @@ impl Drop for Driver {
     }
 }
 
-/// Passes all complete frames to `core`.
+/// Passes all complete frames to `core`, or else reports that a frame is arriving.
 fn take_frames(
     now: Nanos,
     connection: ConnectionId,
@@ -596,8 +618,10 @@ fn take_frames(
     node: Option<&Freshness>,
     effects: &mut Effects,
 ) -> Result<(), Refusal> {
+    let mut has_frame = false;
     loop {
         while let Some(received) = link.assembler.next_any()? {
+            has_frame = true;
             // The node may pass these records on to a user.
             if let (Some(node), Received::V1(frame)) = (node, &received)
                 && frame.payload().size() > 0
@@ -631,6 +655,9 @@ fn take_frames(
         if !link.pull() {
             break;
         }
+    }
+    if !has_frame {
+        core.on_progress(now, connection);
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ use ringwood_core::id::Nanos;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
 use super::dial::{self, Greeted};
+use super::progress::Progress;
 use super::stream::Stream;
 use crate::security::{Session, Tls};
 
@@ -34,6 +35,9 @@ const SLICE_COUNT: usize = 64;
 /// Bytes encrypted at a time: few enough to be sent while they are in the cache.
 const ENCRYPT_SIZE: usize = 256 << 10;
 
+/// Fewer bytes do not show that a node reads. The kernel of a frozen one acknowledges probes too.
+const DELIVERED_SIZE_MIN: usize = 4 << 10;
+
 type Dial = Pin<Box<dyn Future<Output = io::Result<Greeted>> + Send>>;
 
 enum Stage {
@@ -44,7 +48,7 @@ enum Stage {
         tls: Option<Tls>,
         is_reported: bool,
     },
-    Dialling(Dial),
+    Dialling(Dial, Progress),
     Open(Stream),
 }
 
@@ -73,6 +77,8 @@ pub(super) struct Link {
     pub(super) piped: Vec<Bytes>,
     read: BytesMut,
     unsent: VecDeque<Bytes>,
+    /// The bytes written to the socket, less those that were delivered at the last check.
+    written_size: usize,
     tls: Option<Session>,
     /// Frames that wait to be encrypted into `unsent`.
     unencrypted: VecDeque<Bytes>,
@@ -88,6 +94,8 @@ pub(super) enum Read {
     Opened,
     /// The assembler or the pipe has new bytes.
     Bytes,
+    /// The dial goes on, and has last made progress at this time.
+    Dialling(Nanos),
     /// No input. The task is woken when there is some.
     Nothing,
     /// The connection has ended.
@@ -113,6 +121,7 @@ impl Link {
             piped: Vec::new(),
             read: BytesMut::new(),
             unsent: VecDeque::new(),
+            written_size: 0,
             tls: None,
             unencrypted: VecDeque::new(),
             packer: None,
@@ -151,18 +160,20 @@ impl Link {
                     return Read::Opened;
                 }
                 let hello = self.unsent.drain(..).flatten().collect();
+                let progress = Progress::default();
                 let dial = dial::connect(
                     std::mem::take(address),
                     hello,
                     *policy,
                     tls.take(),
                     Duration::MAX,
+                    progress.clone(),
                 );
-                self.stage = Stage::Dialling(Box::pin(dial));
+                self.stage = Stage::Dialling(Box::pin(dial), progress);
                 return self.poll_read(cx);
             }
-            Stage::Dialling(dial) => match dial.as_mut().poll(cx) {
-                Poll::Pending => return Read::Nothing,
+            Stage::Dialling(dial, progress) => match dial.as_mut().poll(cx) {
+                Poll::Pending => return Read::Dialling(progress.last_at()),
                 Poll::Ready(Err(error)) => return Read::Ended(fault(&error)),
                 Poll::Ready(Ok(greeted)) => {
                     self.stage = Stage::Open(greeted.stream);
@@ -235,6 +246,16 @@ impl Link {
         }
     }
 
+    /// Whether the link is busy with what was written, and has delivered some of it since the last call.
+    pub(super) fn is_uploading(&mut self) -> bool {
+        let Stage::Open(Stream::Tcp(stream)) = &self.stage else {
+            return false;
+        };
+        let unsent_size = crate::ring::unsent_size(stream).unwrap_or(0);
+        let written_size = std::mem::replace(&mut self.written_size, unsent_size);
+        unsent_size > 0 && written_size >= unsent_size + DELIVERED_SIZE_MIN
+    }
+
     /// Writes queued bytes until the socket would block.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> Result<(), LinkFault> {
         let Stage::Open(stream) = &mut self.stage else {
@@ -276,7 +297,10 @@ impl Link {
                 *slice = IoSlice::new(bytes);
             }
             match Pin::new(&mut *stream).poll_write_vectored(cx, &slices[..count]) {
-                Poll::Ready(Ok(sent)) => advance(&mut self.unsent, sent),
+                Poll::Ready(Ok(sent)) => {
+                    self.written_size = self.written_size.saturating_add(sent);
+                    advance(&mut self.unsent, sent);
+                }
                 Poll::Ready(Err(error)) => return Err(fault(&error)),
                 Poll::Pending => return Ok(()),
             }

@@ -46,6 +46,7 @@ pub mod log;
 pub(crate) mod loopback;
 mod pending;
 mod polling;
+pub(crate) mod progress;
 mod queue;
 mod read;
 pub(crate) mod reply;

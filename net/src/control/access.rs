@@ -21,8 +21,6 @@ use crate::security::freshness::Freshness;
 const POLICY_WAIT: Duration = Duration::from_secs(10);
 /// How long a node that lacks a revocation relies on the catalog's log alone.
 const FOLLOW_WAIT: Duration = Duration::from_millis(500);
-/// How long a command waits for a node that gossip does not consider alive.
-const SUSPECT_WAIT: Duration = Duration::from_millis(300);
 
 impl Control {
     /// Call it whenever the catalog has changed.
@@ -131,7 +129,7 @@ impl Control {
             self.ask_each(nodes, Local::AwaitRevision(self.revision()), on_answer)
         };
         let (alive, suspect) = self.alive_and_suspect();
-        let _ = tokio::join!(ask(alive), timeout(SUSPECT_WAIT, ask(suspect)));
+        let _ = tokio::join!(ask(alive), timeout(self.short_wait(), ask(suspect)));
         let catalog = self.catalog();
         let missing = missing.take().into_iter();
         let names = missing.map(|it| catalog.topology().name_of(it).to_owned());

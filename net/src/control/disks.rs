@@ -18,8 +18,6 @@ use crate::event_loop::Caller;
 use crate::gossip::MemberState;
 use crate::threading::lock;
 
-/// How long a request waits for the figures. Those that come later serve the next request.
-const WAIT_MAX: Duration = Duration::from_millis(300);
 /// The nodes are asked again after this time, or after [`AGE_PER_NODE`] for each if that is longer.
 const AGE_MIN: Duration = Duration::from_secs(1);
 const AGE_PER_NODE: Duration = Duration::from_millis(10);
@@ -55,6 +53,13 @@ impl Control {
             _ => states.get(node).is_none_or(|it| *it == MemberState::Alive),
         };
         self.all_nodes().into_iter().partition(is_alive)
+    }
+
+    /// The nodes that gossip has heard of, and has not declared dead or shut down.
+    pub(super) fn gossiping(&self) -> BTreeSet<NodeId> {
+        let mut states = self.gossip_states();
+        states.retain(|_, it| matches!(it, MemberState::Alive | MemberState::Suspect));
+        states.into_keys().collect()
     }
 
     /// The disks, obstacles and suspects, for a decision that cannot wait for every node.
@@ -110,7 +115,8 @@ impl Control {
                 spawn_local(async { tokio::join!(vitals, obstacles) })
             };
             drop(ask(silent));
-            let _ = timeout(WAIT_MAX, ask(expected)).await;
+            // Figures that come later serve the next request.
+            let _ = timeout(self.short_wait(), ask(expected)).await;
             *asked_at = Some(Instant::now());
         }
         let answers = lock(answers);

@@ -9,11 +9,12 @@ use ringwood_core::catalog::{Applied, Catalog, FollowError, Lineage, era_of};
 use ringwood_core::client::Isolation;
 use ringwood_core::id::NodeId;
 use ringwood_core::topology::CATALOG_NAME;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::survey::is_foreign;
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::client::channel::Channel;
+use crate::client::progress::Progress;
 use crate::client::{FetchError, Record};
 use crate::clock;
 use crate::config::catalog_file;
@@ -239,9 +240,11 @@ impl Control {
         let Ok(_pulling) = self.pulling.try_lock() else {
             return;
         };
+        let progress = Progress::default();
         let fetch = async {
             let tls = self.setup.security.dialling().cloned();
-            let channel = Channel::open(address, self.setup.identity.cluster, tls).await?;
+            let channel =
+                Channel::open(address, self.setup.identity.cluster, tls, progress.clone()).await?;
             // A node without a quorum may be left over from an earlier restore of the same backup.
             if self.catalog().topology().awaits_epoch()
                 && let Err(error) = channel.call::<u64>(&Request::Revision).await?
@@ -252,7 +255,7 @@ impl Control {
                 .call::<Catalog>(&Request::Local(Local::Snapshot))
                 .await
         };
-        let Ok(Ok(Ok(catalog))) = timeout(5 * TIMEOUT, fetch).await else {
+        let Ok(Ok(Ok(catalog))) = progress.watch(5 * TIMEOUT, fetch).await else {
             return;
         };
         let lineage = catalog.lineage();

@@ -25,8 +25,6 @@ const EXPIRY_PAUSE_FACTOR: u32 = 100;
 const DEAD_NODE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often healing asks the nodes while nothing seems wrong.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
-/// A frozen node delays an overview by this much.
-const HEALING_TIMEOUT: Duration = Duration::from_millis(300);
 /// Enough to survey the nodes. After a longer pause, the dead ones may have returned.
 const REPLACE_TIMEOUT: Nanos = Nanos::from_millis(30_000);
 
@@ -155,6 +153,7 @@ impl Control {
                 // Gossip does not know a node that died before the others started.
                 let is_unseen = |it: &_| !states.contains_key(it) && !health.disks.contains_key(it);
                 (health.down).extend(self.all_nodes().into_iter().filter(is_unseen));
+                health.gossiping = self.gossiping();
                 health.uncopyable = self.uncopyable().await;
                 next_survey = Instant::now() + SURVEY_INTERVAL;
             }
@@ -195,7 +194,7 @@ impl Control {
             let asking = self.ask_each::<Vec<String>, _>(voters, Local::Healing, |_, answer| {
                 waits.extend(answer.into_iter().flat_map(|it| it.1));
             });
-            let _ = timeout(HEALING_TIMEOUT, asking).await;
+            let _ = timeout(self.short_wait(), asking).await;
         }
         waits
     }

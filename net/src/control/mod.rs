@@ -169,6 +169,7 @@ struct Control {
     waiters: RefCell<Waiters>,
     stamps: RefCell<Stamps>,
     disks: disks::Disks,
+    dial_times: survey::DialTimes,
     /// Held while a snapshot is fetched.
     pulling: tokio::sync::Mutex<()>,
     /// Held from planning a change until it commits, so that each plan sees the one before.
@@ -270,6 +271,7 @@ impl Control {
             waiters: RefCell::default(),
             stamps: RefCell::default(),
             disks: Default::default(),
+            dial_times: Default::default(),
             pulling: Default::default(),
             planning: Default::default(),
         }

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::Control;
 
-/// How long a request waits for a node that leads a log.
+/// How long a request waits for a node that leads a log, on a local network.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl Control {
@@ -38,7 +38,7 @@ impl Control {
             }
         });
         tokio::select! {
-            _ = timeout(WAIT_MAX, asking) => {}
+            _ = timeout(WAIT_MAX + self.distance(), asking) => {}
             () = complete.notified() => {}
         }
         let named = |(id, size)| Some((topology.logs.get(&id)?.name.clone(), size));

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ringwood_core::catalog::call::{CallError, Local, Request};
@@ -14,15 +15,19 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::client::channel::{Channel, ForeignNode};
+use crate::client::progress::Progress;
 use crate::client::reply::{AnyReply, Decoder, Reply};
 use crate::event_loop::Elections;
 use crate::security::Tls;
+use crate::threading::lock;
 
 /// Nodes that are asked at a time.
 pub(super) const PARALLEL_COUNT_MAX: usize = 128;
 
-/// A frozen node delays the plan of a creation by this much, and the deletion of a partition without a leader.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long a frozen node delays a request that can do without its answer, on a local network.
+const SHORT_WAIT: Duration = Duration::from_millis(300);
+/// A node that takes longer to accept a connection is more likely overloaded than far.
+const DIAL_TIME_MAX: Duration = Duration::from_millis(1_500);
 
 /// A store may take 30 s to answer the node that is asked.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(35);
@@ -32,6 +37,9 @@ type Answers<T> = BTreeMap<NodeId, io::Result<(String, T)>>;
 
 type Obstacles = BTreeMap<NodeId, Vec<Obstacle>>;
 
+/// How long the last connection to each node took to open, unless it failed. That is two or three round trips.
+pub(super) type DialTimes = Arc<Mutex<BTreeMap<NodeId, Duration>>>;
+
 /// Tries all addresses at once. Only an answer from the expected node counts.
 async fn ask(
     (cluster, identity): (ClusterId, u64),
@@ -40,7 +48,9 @@ async fn ask(
     addresses: Vec<String>,
     request: Local,
     decode: Decoder,
+    dial_times: DialTimes,
 ) -> io::Result<(String, AnyReply)> {
+    let (progress, began) = (Progress::default(), Instant::now());
     let limit = match request {
         Local::FindObject(..) => SEARCH_TIMEOUT,
         _ => TIMEOUT,
@@ -55,8 +65,13 @@ async fn ask(
     );
     let is_foreign = |theirs| are_foreign(identity, theirs) || needs_identity && theirs != identity;
     let open = |address: String| {
-        let tls = tls.clone();
-        async move { (Channel::open(&address, cluster, tls).await, address) }
+        let (tls, progress) = (tls.clone(), progress.clone());
+        async move {
+            (
+                Channel::open(&address, cluster, tls, progress).await,
+                address,
+            )
+        }
     };
     let mut attempts: JoinSet<_> = addresses.into_iter().map(open).collect();
     let ask = async {
@@ -68,6 +83,7 @@ async fn ask(
                 }
                 (Err(_), _) if failure.get_ref().is_some_and(|it| it.is::<ForeignNode>()) => {}
                 (Ok(channel), address) if channel.node == node => {
+                    lock(&dial_times).insert(node, began.elapsed());
                     let answer = channel.call_any(&Request::Local(request), decode).await?;
                     let answer = answer.map_err(|error| match error {
                         // An older release does not know the request.
@@ -84,7 +100,11 @@ async fn ask(
         }
         Err(failure)
     };
-    timeout(limit, ask).await?
+    let answer = progress.watch(limit, ask).await.flatten();
+    if answer.is_err() {
+        lock(&dial_times).remove(&node);
+    }
+    answer
 }
 
 /// Whether a node of another cluster with the same id has answered.
@@ -99,6 +119,21 @@ impl Control {
             self.setup.identity.cluster,
             self.catalog().topology().identity,
         )
+    }
+
+    /// What the farthest node adds to the time for a new connection and a call.
+    pub(super) fn distance(&self) -> Duration {
+        let (catalog, mut times) = (self.catalog(), lock(&self.dial_times));
+        times.retain(|node, _| catalog.topology().nodes.contains_key(node));
+        2 * times
+            .values()
+            .max()
+            .map_or(Duration::ZERO, |it| DIAL_TIME_MAX.min(*it))
+    }
+
+    /// The wait for answers that a request can do without.
+    pub(super) fn short_wait(&self) -> Duration {
+        SHORT_WAIT + self.distance()
     }
 
     pub(super) fn all_nodes(&self) -> Vec<NodeId> {
@@ -164,6 +199,7 @@ impl Control {
                 addresses,
                 request.clone(),
                 decode,
+                Arc::clone(&self.dial_times),
             );
             unsent.push(async move { (node, answer.await) });
         }
@@ -214,7 +250,7 @@ impl Control {
             health.observe_faults(node, &answer.unwrap_or_default().1);
         };
         let _ = timeout(
-            PROBE_TIMEOUT,
+            self.short_wait(),
             self.ask_each(nodes, Local::Replicas, observe),
         )
         .await;
@@ -281,7 +317,7 @@ impl Control {
         };
         tokio::select! {
             () = self.ask_each(Vec::from_iter(voters), Local::Replicas, observe) => {}
-            _ = timeout(PROBE_TIMEOUT, done.notified()) => {}
+            _ = timeout(self.short_wait(), done.notified()) => {}
         }
         health
     }
@@ -328,6 +364,7 @@ impl Control {
                     vec![address.clone()],
                     Local::Replicas,
                     Vec::<ReplicaSummary>::decode,
+                    DialTimes::default(),
                 );
                 answers.insert(node, answer.await.map(|(address, it)| (address, it.take())));
             }
@@ -336,6 +373,7 @@ impl Control {
         suspect.retain(|node| !answers.contains_key(node));
         let mut health = health_of(&answers, obstacles);
         health.suspect.extend(suspect);
+        health.gossiping = self.gossiping();
         Health { disks, ..health }
     }
 
@@ -350,7 +388,7 @@ impl Control {
                     Err(_) => health.suspect.extend([node]),
                 }
             });
-        let _ = timeout(PROBE_TIMEOUT, asking).await;
+        let _ = timeout(self.short_wait(), asking).await;
     }
 
     /// A replica counts once it has reached what was committed when the check began. Obstacles get as long to pass.

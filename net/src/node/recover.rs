@@ -11,6 +11,7 @@ use ringwood_core::topology::Topology;
 use tokio::task::JoinSet;
 
 use crate::client::channel::Channel;
+use crate::client::progress::Progress;
 use crate::clock;
 use crate::config::{self, ConfigError, Founding, Identity, catalog_file};
 use crate::disk::set_aside::set_aside_nodes;
@@ -93,13 +94,9 @@ impl PlannedRecovery {
         let is_removed = |id: NodeId| !self.catalog.topology().nodes.contains_key(&id);
         let cluster = self.identity.cluster;
         let probe = |voter: Voter| async move {
-            let is_running = match tokio::time::timeout(
-                PROBE_TIMEOUT,
-                Channel::open(&voter.address, cluster, None),
-            )
-            .await
-            .ok()?
-            {
+            let progress = Progress::default();
+            let open = Channel::open(&voter.address, cluster, None, progress.clone());
+            let is_running = match progress.watch(PROBE_TIMEOUT, open).await.ok()? {
                 Ok(channel) => channel.node == voter.id,
                 // A node of this cluster has answered: one of release 0.1.0, or one that requires TLS.
                 Err(error) => {

@@ -12,13 +12,29 @@ pub fn proxy(
     target: impl Fn() -> String + Send + 'static,
     admit: impl FnMut(usize) -> usize + Clone + Send + 'static,
 ) -> String {
+    serve(target, admit, |size| size)
+}
+
+/// The same for the pieces that the target sends.
+pub fn proxy_replies(
+    target: String,
+    admit: impl FnMut(usize) -> usize + Clone + Send + 'static,
+) -> String {
+    serve(move || target.clone(), |size| size, admit)
+}
+
+fn serve(
+    target: impl Fn() -> String + Send + 'static,
+    admit: impl FnMut(usize) -> usize + Clone + Send + 'static,
+    admit_reply: impl FnMut(usize) -> usize + Clone + Send + 'static,
+) -> String {
     let address = crate::unused_address();
     let listener = TcpListener::bind(&address).unwrap();
     thread::spawn(move || {
         for near in listener.incoming().flatten() {
             if let Ok(far) = TcpStream::connect(target()) {
                 forward(&near, &far, admit.clone());
-                forward(&far, &near, |size| size);
+                forward(&far, &near, admit_reply.clone());
             }
         }
     });

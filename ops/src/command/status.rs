@@ -34,9 +34,6 @@ const STALL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node may take to report its gossip view.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A node takes 2 s to report that the catalog has no quorum.
-const CATALOG_TIMEOUT: Duration = Duration::from_secs(4);
-
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// With more nodes, lines count them instead of naming them, and the log table is cut short.
@@ -122,10 +119,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 pub(super) async fn collect(client: &Client) -> Document {
-    let overview = tokio::time::timeout(CATALOG_TIMEOUT, client.overview_with_sizes())
-        .await
-        .ok()
-        .and_then(Result::ok);
+    let overview = client.try_overview().await;
     let mut survey = connect::survey_with(client, overview.as_ref()).await;
     let (mut stalls, started) = (Stalls::of(&survey), Instant::now());
     while !stalls.is_empty() && started.elapsed() < STALL_TIMEOUT {

@@ -15,6 +15,7 @@ mod containers;
 mod corruption;
 mod dev;
 mod disk_failure;
+mod distance;
 mod diverged;
 mod full_disk;
 mod gossip;

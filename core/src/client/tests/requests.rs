@@ -561,3 +561,29 @@ fn a_delivery_costs_the_same_with_many_fetches_of_one_log() {
     });
     assert!(0 < many && many <= few + 1, "{few} and {many} visits");
 }
+
+#[test]
+fn waits_last_while_a_connection_makes_progress() {
+    let mut harness = Harness::new(config(ms(5_000), 1));
+    let (connection, _) = harness.dials[0];
+    for _ in 0..3 {
+        harness.pass(ms(900));
+        harness.client.on_progress(harness.now, connection);
+    }
+    assert_eq!(harness.closed, []);
+    harness.pass(ms(1_001));
+    assert_eq!(harness.closed, [connection]);
+
+    let (mut harness, a) = Harness::led();
+    harness.fetch(ms(0), ReadMode::Committed);
+    let (_, fetch) = harness.take_fetch();
+    for _ in 0..40 {
+        harness.pass(ms(500));
+        harness.client.on_progress(harness.now, a);
+    }
+    let is_repeated = |(_, it): &_| matches!(it, Sent::Fetch(it) if it.from == fetch.from);
+    assert!(!harness.sent.iter().any(is_repeated));
+    assert!(!harness.closed.contains(&a) && harness.fetched.is_empty());
+    harness.pass(ms(5_001));
+    assert!(harness.closed.contains(&a) && harness.fetched[0].is_err());
+}

@@ -242,7 +242,7 @@ impl RealClient {
             .expect("found above")
             .assembler;
         assembler.push(chunk.bytes);
-        loop {
+        for frame_count in 0.. {
             match assembler.next_any() {
                 Ok(Some(Received::V1(frame))) => {
                     self.client.step(
@@ -252,7 +252,11 @@ impl RealClient {
                     );
                 }
                 Ok(Some(Received::V2(message))) => self.client.step_v2(connection, message),
-                Ok(None) => break,
+                Ok(None) if frame_count > 0 => break,
+                Ok(None) => {
+                    self.client.on_progress(context.now, connection);
+                    break;
+                }
                 Err(refusal) => {
                     assert!(
                         self.has_corruption,

@@ -49,6 +49,7 @@ async fn the_working_address_of_a_name_is_found_behind_broken_ones() {
             hello.clone().freeze(),
             TagPolicy::Learn,
             Duration::MAX,
+            <_>::default(),
             || Ok(None),
         )
     };

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ringwood_net::client::Client;
 use serde::Serialize;
-use tokio::time::timeout;
 
 use super::Context;
 use super::elections::RecentElections;
@@ -15,8 +14,6 @@ use super::remote::IDLE_TIMEOUT;
 use crate::remote::connect;
 use crate::remote::survey::{Stalls, Survey};
 
-/// A node takes 2 s to report that the catalog has no quorum.
-const CATALOG_TIMEOUT: Duration = Duration::from_secs(4);
 /// As in `status`.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 const SAMPLE_COUNT_MAX: usize = 300;
@@ -68,8 +65,7 @@ struct Watch {
 
 impl Watch {
     async fn survey(&mut self, context: &Context, client: &Client) -> Snapshot {
-        let overview = timeout(CATALOG_TIMEOUT, client.overview_with_sizes()).await;
-        let overview = overview.ok().and_then(Result::ok);
+        let overview = client.try_overview().await;
         // An unreachable node delays the end of the survey, but not the others' answers.
         let now = Instant::now();
         let mut survey = connect::survey_with(client, overview.as_ref()).await;
