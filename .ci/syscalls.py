@@ -14,7 +14,7 @@ DEPLOY = Path(__file__).resolve().parent.parent / "ops/deploy"
 # The calls of the functions that are not named after them.
 CALLS = {
     "epoll_add": "epoll_ctl", "epoll_create": "epoll_create1", "epoll_del": "epoll_ctl", "epoll_mod": "epoll_ctl",
-    "eventfd": "eventfd2", "fstatat64": "newfstatat", "fstatvfs": "fstatfs", "getdents": "getdents64",
+    "eventfd": "eventfd2", "fadvise": "fadvise64", "fstatat64": "newfstatat", "fstatvfs": "fstatfs", "getdents": "getdents64",
     "is_statx_available": "statx", "nice": "setpriority", "pread": "pread64", "pwrite": "pwrite64",
     "readdir": "getdents64", "recv": "recvfrom", "seek": "lseek", "send": "sendto", "sigaction": "rt_sigaction",
     "signal": "rt_sigaction", "statat": "newfstatat", "statvfs": "statfs", "wait": "wait4", "waitpid": "wait4",
