@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringwood_bench::relay::Relays;
 use ringwood_testing::{Fleet, proxy, proxy_replies};
 
-use crate::security::secure_fleet;
+use crate::security::{secure_fleet, serve};
 
 /// Carries 1 Mbit/s, so that a large record takes longer than any wait for a reply.
 fn slow_link(carried: &Arc<AtomicUsize>) -> impl FnMut(usize) -> usize + Clone + use<> {
@@ -22,7 +22,11 @@ fn slow_link(carried: &Arc<AtomicUsize>) -> impl FnMut(usize) -> usize + Clone +
 
 #[test]
 fn a_far_client_connects_with_tls() {
-    let fleet = secure_fleet(1, "--logs a --shards 1", "");
+    let mut fleet = secure_fleet(1, "--logs a --shards 1", "");
+    let hosts = format!("--host {} --host 127.0.0.1", fleet.addresses["n1"]);
+    fleet.run(&format!("cert issue --force --node n1 {hosts}"));
+    serve(&mut fleet, "n1", "--tls-cert certs/n1.crt");
+    fleet.await_health();
     let addresses = [fleet.addresses["n1"].clone(), "127.0.0.1:1".into()];
     let relays = Relays::start(&addresses, Duration::from_millis(400)).unwrap();
     let far = format!("--endpoints {} --timeout 20s", relays.address(1, 0));

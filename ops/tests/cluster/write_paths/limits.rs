@@ -135,8 +135,13 @@ fn a_start_notices_a_missing_shared_file_and_repairs_it_in_the_room_of_one_segme
     assert!(!refusal.status.success(), "{refusal:?}");
 
     free(63);
-    eventually("the segments are repaired", || {
-        campaign.succeeds("scrub") && campaign.succeeds("node safe-to-stop n2")
+    eventually("the segment is repaired", || {
+        number(&status()["nodes"][0]["scrub"]["damage_healed"]) > 0 && campaign.succeeds("scrub")
+    });
+    // The new segment can fill the disk, which would make a stop unsafe too.
+    free(16);
+    eventually("a stop is safe", || {
+        campaign.succeeds("node safe-to-stop n2")
     });
     campaign.check(0);
 }
