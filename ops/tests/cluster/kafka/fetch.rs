@@ -212,6 +212,33 @@ fn slow_consumers_of_native_records_delay_no_replay() {
 }
 
 #[test]
+fn a_replay_passes_consumers_that_were_fast_and_have_filled_the_share() {
+    let http = unused_address();
+    let brokers = Brokers::start(1, &format!("--http {http}"));
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 1, 1, &[]);
+    (brokers.fleet).run("append t-0 --count 800 --size 10000");
+    let mut request = fetch("t", &[0], 1 << 20).with_max_wait_ms(1);
+    let connect = |_| Raw::connect_with_small_buffers(&brokers.addresses["n1"]);
+    let mut slow = Vec::from_iter((0..100).map(connect));
+    for it in slow.iter_mut().chain([&mut raw]) {
+        // A small response shows a high pace, and does not make the kernel enlarge the socket's buffer.
+        it.call(12, &fetch("t", &[799], 1 << 20));
+        it.call(12, &fetch("t", &[800], 1).with_max_wait_ms(0));
+    }
+    slow.iter_mut().for_each(|it| it.send(12, &request));
+    slow.iter_mut().for_each(|it| it.skip(1));
+    let metric = |name: &str| scrape(&http)[name];
+    let is_full = || metric("kafka_memory_bytes{for=\"records\"}") >= f64::from(64 << 20);
+    let was_full = is_full();
+    let counts = Vec::from_iter((0..6).flat_map(|_| consume(&mut raw, &mut request)));
+    // After one probe, it gets small responses from the reserve. A slow machine may have freed the share by now.
+    let is_passing = counts[2..].iter().all(|it| (1..10).contains(it));
+    assert!(is_passing || !was_full || !is_full(), "{counts:?}");
+    assert!(counts.iter().any(|it| *it > 0), "{counts:?}");
+}
+
+#[test]
 fn a_block_above_the_limit_is_read_once_unless_it_is_trimmed() {
     let http = unused_address();
     let brokers = Brokers::start(1, &format!("--http {http}"));

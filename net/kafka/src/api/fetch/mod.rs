@@ -76,7 +76,7 @@ struct History {
     /// The first log whose records it has left out. The next response starts there, so each partition advances.
     resume_at: Option<GroupId>,
     remainders: Remainders,
-    /// Since its last records, the consumer has had an empty response that tests whether it reads.
+    /// Since its last records from outside the reserve, the consumer has had a response that tests whether it reads.
     is_probed: bool,
     pace: Pace,
 }
@@ -376,9 +376,9 @@ impl Response<'_> {
     }
 
     fn update_history(&mut self, first: usize) {
+        self.history.is_probed &= self.size == 0 || self.is_passing();
         let (history, (last, rest)) = (&mut *self.history, self.partitions.split_at(first));
         (history.is_behind, history.resume_at) = (false, None);
-        history.is_probed &= self.size == 0;
         if history.lags.len() > LAG_COUNT_MAX.max(2 * self.partitions.len()) {
             history.lags.clear();
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// What a new consumer gets, and the slowest. It is about what a socket's buffer takes at once.
-const SIZE_MIN: usize = 64 << 10;
+pub(super) const SIZE_MIN: usize = 64 << 10;
 const READ_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]

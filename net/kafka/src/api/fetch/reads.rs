@@ -16,9 +16,9 @@ use ringwood_core::line::Claim;
 use ringwood_net::client::{Ends, FetchError, Page};
 use tokio::time::{Instant, timeout_at};
 
-use super::Response;
 use super::entry::Lag;
 use super::remainders::has_room;
+use super::{Response, pace};
 use crate::cluster::partition::{Partition, request};
 use crate::cluster::racks::Replica;
 use crate::cluster::tails::Offsets;
@@ -64,10 +64,17 @@ impl Response<'_> {
         (size_max.saturating_sub(self.size)).min(memory_max.saturating_sub(self.memory_size))
     }
 
+    /// Whether it uses the reserve because the line has stood still.
+    pub(super) fn is_passing(&self) -> bool {
+        self.history.is_probed && self.budget.is_reserve(self.memory)
+    }
+
     /// The limit that the consumer's pace sets.
     fn paced_size(&self) -> usize {
         match self.budget.allows_waiting(self.memory) {
             true => usize::MAX,
+            // Consumers that were fast have filled the share, and others of that kind must not fill the reserve too.
+            false if self.is_passing() => pace::SIZE_MIN,
             false => self.history.pace.size_max(),
         }
     }
