@@ -1,6 +1,8 @@
 //! The one judgement of what a node can do now. Shards apply it to what heartbeats tell them, and the
 //! planner to what the nodes report.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Nanos, NodeId};
@@ -64,6 +66,15 @@ pub fn judge(duty: Duty, obstacles: impl IntoIterator<Item = Obstacle>) -> Resul
     };
     let worst = obstacles.into_iter().filter(prevents).min();
     worst.map_or(Ok(()), Err)
+}
+
+/// Takes the codes of a node's obstacles by the names of the duties, as the overview has them. Returns the obstacle
+/// that keeps a running node out of majorities for good. A passing one prevents only one of the two duties.
+#[must_use]
+pub fn lasting(unfit: &BTreeMap<String, String>) -> Option<&str> {
+    let obstacle = |duty| unfit.get(DUTIES.iter().find(|it| it.1 == duty)?.0);
+    let code = obstacle(Duty::Commit).and(obstacle(Duty::Hold))?;
+    (code != Obstacle::Down.code()).then_some(code)
 }
 
 /// The obstacles that the catalog records, and on which all nodes therefore agree.

@@ -81,6 +81,16 @@ impl Caller {
         }
     }
 
+    /// Takes the time at which each node last carried a part of a slow request or reply. While that goes on, no further
+    /// node is asked, and the request does not fail.
+    #[doc(hidden)]
+    pub fn on_progress(&mut self, progress_at: impl Fn(usize) -> Nanos) {
+        if let Some(at) = self.busy.iter().map(|node| progress_at(*node)).max() {
+            self.ask_at = self.ask_at.max(at.after(self.hedge));
+            self.deadline = self.deadline.max(at.after(self.hedge));
+        }
+    }
+
     pub fn poll(&mut self, now: Nanos) -> Next {
         if let Some(next) = self.decided.take() {
             return next;
@@ -170,4 +180,18 @@ impl Caller {
             }
         }
     }
+}
+
+#[cfg(test)]
+#[test]
+fn nothing_is_asked_for_again_while_its_reply_arrives() {
+    let second = |count: u64| Nanos::from_millis(1_000 * count);
+    let mut caller = Caller::new(second(1), 2, second(5), second(3));
+    assert_eq!(caller.poll(second(1)), Next::Ask(0));
+    for now in (2..30).map(second) {
+        caller.on_progress(|_| now);
+        assert!(matches!(caller.poll(now), Next::Wait(_)), "{now:?}");
+    }
+    caller.on_progress(|_| second(29));
+    assert!(matches!(caller.poll(second(32)), Next::Fail(_)));
 }

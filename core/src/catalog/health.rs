@@ -6,20 +6,23 @@ use super::access::CertificateId;
 use super::change::listed;
 use super::{Catalog, Check, Disk, Refusal};
 use crate::fitness::{self, DUTIES, Duty, Obstacle};
+use crate::frame::client::Status;
+use crate::frame::code::ReplicaState;
 use crate::id::{GroupId, NodeId};
 use crate::topology::{ReplicaEnd, ReplicaSummary};
 
 type Filter<'a> = &'a dyn Fn(NodeId) -> bool;
 
-/// What the planning node has observed. The default assumes that everything works.
-#[derive(Clone, Debug, Default)]
+/// The result of a survey, by which plans, `status` and Kafka listeners judge nodes and quorums. The default assumes
+/// that everything works.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
     /// Nodes that do not answer.
     pub down: BTreeSet<NodeId>,
     /// Nodes that have been silent lately, and were not waited for. Placement avoids them, and the
     /// failures tolerated count them as failed, but no plan is refused for them.
     pub suspect: BTreeSet<NodeId>,
-    /// Nodes that gossip has not declared dead. Those that are also `down` may run behind a broken link.
+    /// Nodes that others still hear. Those that are also `down` may run behind a broken link.
     pub gossiping: BTreeSet<NodeId>,
     /// Replicas of running nodes that cannot count toward a quorum.
     pub unfit: BTreeSet<(GroupId, NodeId)>,
@@ -73,6 +76,35 @@ impl Health {
         self.uncopyable.extend(lost.map(|it| it.group));
         let stalls = replicas.iter().any(|it| it.stalls);
         (self.obstacles.entry(node).or_default()).extend(stalls.then_some(Obstacle::DiskSlow));
+    }
+
+    /// Adds a node's answer to a status request, which has no sizes and no faults of disks.
+    pub fn observe_status(&mut self, status: &Status) {
+        let node = NodeId(status.node);
+        let obstacles = self.obstacles.entry(node).or_default();
+        for peer in &status.peers {
+            match peer.connected {
+                0 => obstacles.push(Obstacle::SilentLink(NodeId(peer.node))),
+                _ => _ = self.gossiping.insert(NodeId(peer.node)),
+            }
+        }
+        let unfit = [ReplicaState::Unsure, ReplicaState::Diverged].map(ReplicaState::code);
+        let unfit = status.groups.iter().filter(|it| unfit.contains(&it.state));
+        (self.unfit).extend(unfit.map(|it| (GroupId(it.group), node)));
+    }
+
+    /// Whether a node has answered.
+    #[must_use]
+    pub fn is_up(&self, node: NodeId) -> bool {
+        self.obstacles.contains_key(&node) && !self.down.contains(&node)
+    }
+
+    /// The pairs of running nodes of which the first gets no answer from the second.
+    pub fn bad_links(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
+        let links = self.obstacles.iter().flat_map(|(node, obstacles)| {
+            (obstacles.iter().filter_map(Obstacle::peer)).map(|peer| (*node, peer))
+        });
+        links.filter(|it| self.is_up(it.1))
     }
 
     /// Whether a node can do this now, apart from what the catalog records.
@@ -155,7 +187,8 @@ impl Health {
     }
 
     /// The further failures that these voters tolerate; `None` without a live majority.
-    pub(super) fn tolerance(&self, group: GroupId, voters: &[NodeId]) -> Option<usize> {
+    #[must_use]
+    pub fn tolerance(&self, group: GroupId, voters: &[NodeId]) -> Option<usize> {
         let live_count = voters.len() - self.failed(group, voters, Duty::Vote).len();
         live_count.checked_sub(voters.len() / 2 + 1)
     }

@@ -11,9 +11,9 @@ use super::world::World;
 use super::{HEAL_SPAN, Phase, audit, heal, run_until, wait_for};
 use crate::id::Nanos;
 
-/// Limit on both the minimum latency and its jitter. The client allows one second for the two round trips of
-/// its handshake.
-const DELAY_MAX: Nanos = Nanos::from_millis(100);
+/// Limits on the latency and its jitter. The client allows one second for each step of its handshake.
+const DELAY_MAX: Nanos = Nanos::from_millis(200);
+const SPREAD_MAX: Nanos = Nanos::from_millis(100);
 
 /// With the real clients added, a shorter pause between appends could outrun a replica that is catching up.
 const APPEND_EVERY_MIN: Nanos = Nanos::from_millis(2);
@@ -64,7 +64,7 @@ pub(super) fn run(world: &mut World<'_>, swarm: &Swarm) {
         // The client relies on TCP: a duplicate of a refused attempt could be stored.
         client_faults: false,
         delay: swarm.delay.min(DELAY_MAX),
-        delay_spread: swarm.delay_spread.min(DELAY_MAX),
+        delay_spread: swarm.delay_spread.min(SPREAD_MAX),
         quota: swarm.quota.min(1),
         append_every: swarm.append_every.max(APPEND_EVERY_MIN),
         ..swarm.clone()

@@ -42,6 +42,7 @@ pub(crate) use self::probe::{find_marker, probe};
 pub(crate) use self::store::Folder;
 pub use self::store::{Pending, Store, set_opener};
 use crate::client::ClientBuilder;
+use crate::control::Links;
 use crate::notices::Notices;
 use crate::shards::Shards;
 use crate::threading::lock;
@@ -82,6 +83,7 @@ pub(crate) struct Setup {
     pub(crate) topology: watch::Receiver<Arc<Topology>>,
     pub(crate) catalog: mpsc::UnboundedSender<CatalogCall>,
     pub(crate) peers: mpsc::UnboundedSender<PeerCall>,
+    pub(crate) links: Links,
     pub(crate) client: ClientBuilder,
     pub(crate) notices: Notices,
     pub(crate) metrics: Arc<Mutex<Metrics>>,

@@ -10,9 +10,10 @@ use ringwood_core::topology::{Archive, Claim};
 
 use super::store::Folder;
 
-/// The retries of a request, and the time for a check of a few. Another node waits two seconds for one.
+/// How long the store may fail a request.
 const RETRY_TIME: Duration = Duration::from_millis(800);
-const TIMEOUT: Duration = Duration::from_millis(1800);
+/// The time for one request, with a new TLS connection to another continent.
+const TIMEOUT: Duration = Duration::from_secs(4);
 const PARALLEL_COUNT_MAX: usize = 64;
 /// Lets nodes probe a folder that has lost its claims. No cluster commits it, so none uploads there.
 const PLACEHOLDER: Claim = Claim {
@@ -39,27 +40,20 @@ async fn in_time<T>(
 
 /// Checks that this node finds the cluster's folder, and may write, read and delete there. Returns the newest claim.
 pub(crate) async fn probe(location: &str, id: u64, me: NodeId) -> Result<Claim, String> {
-    let check = async {
-        let folder = Folder::open(location, id, false, RETRY_TIME).await?;
-        let (newest, _) = folder.claims().await?;
-        folder.store.put(folder.probe(me), vec![0]).await?;
-        folder.has(folder.probe(me)).await?;
-        folder.store.delete(vec![folder.probe(me)]).await?;
-        Ok(newest)
-    };
-    in_time(location, check).await
+    let folder = Folder::for_checks(location, id, false).await?;
+    let (newest, _) = in_time(location, folder.claims()).await?;
+    in_time(location, folder.store.put(folder.probe(me), vec![0])).await?;
+    in_time(location, folder.has(folder.probe(me))).await?;
+    in_time(location, folder.store.delete(vec![folder.probe(me)])).await?;
+    Ok(newest)
 }
 
 /// The newest claim, and whether the marker of a 0.1.4 node is there. `None` if this node cannot tell.
 pub(crate) async fn find_marker(location: &str, id: u64, number: u64) -> Option<(Claim, bool)> {
-    let check = async {
-        let folder = Folder::open(location, id, false, RETRY_TIME).await?;
-        let has_marker = folder
-            .has(folder.path(format!("marker-{number:016x}")))
-            .await?;
-        Ok((folder.claims().await?.0, has_marker))
-    };
-    in_time(location, check).await.ok()
+    let folder = Folder::for_checks(location, id, false).await.ok()?;
+    let marker = folder.path(format!("marker-{number:016x}"));
+    let has_marker = in_time(location, folder.has(marker)).await.ok()?;
+    Some((in_time(location, folder.claims()).await.ok()?.0, has_marker))
 }
 
 impl Folder {
@@ -99,16 +93,13 @@ impl Folder {
         nodes: &[NodeId],
         is_used: bool,
     ) -> Result<(), String> {
-        in_time(&self.location, async {
-            if self.list_claims().await?.is_empty() {
-                self.put_claim(first_claim(is_used)).await?;
-            }
-            let puts = stream::iter(nodes).map(|it| self.store.put(self.probe(*it), vec![0]));
-            puts.buffer_unordered(PARALLEL_COUNT_MAX)
-                .try_collect()
-                .await
-        })
-        .await
+        let location = &self.location;
+        if in_time(location, self.list_claims()).await?.is_empty() {
+            in_time(location, self.put_claim(first_claim(is_used))).await?;
+        }
+        let put = |it: &NodeId| in_time(location, self.store.put(self.probe(*it), vec![0]));
+        let puts = stream::iter(nodes).map(put);
+        (puts.buffer_unordered(PARALLEL_COUNT_MAX).try_collect()).await
     }
 
     /// Whether the node has probed this very store, and not a copy under the same name.

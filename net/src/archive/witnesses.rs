@@ -12,7 +12,6 @@ use ringwood_core::id::NodeId;
 use ringwood_core::topology::Claim;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
 
 use super::{Folder, Search, Service};
 use crate::threading::lock;
@@ -106,7 +105,7 @@ impl Service {
                 answers
                     .push(async move { (node, self.agrees(node, folder, path, size, true).await) });
             }
-            match timeout(SILENCE_MAX, answers.next()).await {
+            match self.setup.links.wait(SILENCE_MAX, answers.next()).await {
                 Ok(Some((node, Some(true)))) => {
                     self.unhelpful.borrow_mut().remove(&node);
                     search.on_found(node);
@@ -144,7 +143,7 @@ impl Service {
         let ask = |node| self.agrees(node, folder, path, size, own);
         let mut answers = FuturesUnordered::from_iter(nodes.into_iter().map(ask));
         while comparison.is_open()
-            && let Ok(Some(answer)) = timeout(SILENCE_MAX, answers.next()).await
+            && let Ok(Some(answer)) = self.setup.links.wait(SILENCE_MAX, answers.next()).await
         {
             comparison.on_answer(answer);
         }

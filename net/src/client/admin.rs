@@ -70,12 +70,7 @@ impl Client {
     /// error, or if the nodes stay silent.
     #[doc(hidden)]
     pub async fn try_overview(&self) -> Option<Overview> {
-        let progress_at = || self.shared().calls.progress_at();
-        let overview = super::progress::watch(
-            progress_at,
-            OVERVIEW_SILENCE_MAX,
-            self.overview_with_sizes(),
-        );
+        let overview = self.unless_silent(OVERVIEW_SILENCE_MAX, self.overview_with_sizes());
         overview.await.ok()?.ok()
     }
 
@@ -156,13 +151,9 @@ impl Client {
     pub async fn await_revision(&self, revision: u64) -> Result<(), CatalogError> {
         let mut known = self.shared().revision.subscribe();
         self.shared().command(Command::Refresh { revision });
-        let reached = tokio::time::timeout(
-            self.shared().calls.timeout,
-            known.wait_for(|it| *it >= revision),
-        );
-        reached
-            .await
-            .map(drop)
+        let reached = async { drop(known.wait_for(|it| *it >= revision).await) };
+        let calls = &self.shared().calls;
+        (calls.progress.watch_shared(calls.timeout, reached).await)
             .map_err(|_| CatalogError::Unreachable("timed out".into()))
     }
 

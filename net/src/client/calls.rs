@@ -32,6 +32,8 @@ use crate::threading::lock;
 
 /// How long each step of opening a connection may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A node that reaches the catalog's majority says so within this time, even across continents.
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Writes in progress. With many more, they would push each other out of the catalog's window of
 /// decisions, and have to start again.
 const WRITE_COUNT_MAX: usize = 512;
@@ -101,6 +103,8 @@ pub(super) struct Calls {
     pub(super) runtime: Handle,
     pub(super) timeout: Duration,
     pub(super) tls: Option<Tls>,
+    /// That of all the client's connections.
+    pub(super) progress: Progress,
 }
 
 impl Calls {
@@ -115,6 +119,7 @@ impl Calls {
             closing: Notify::new(),
             runtime: Handle::current(),
             tls,
+            progress: Progress::default(),
             timeout: timeout.min(Duration::from_secs(86_400)),
         }
     }
@@ -134,11 +139,11 @@ impl Calls {
         lock(&self.nodes).channels.clear();
     }
 
-    /// When any of the connections last made progress.
-    pub(super) fn progress_at(&self) -> Nanos {
+    /// When the connection for calls to this address last carried a part of a slow transfer.
+    fn slow_at(&self, address: &str) -> Nanos {
         let nodes = lock(&self.nodes);
-        let times = nodes.channels.values().map(|it| it.1.last_at());
-        times.max().unwrap_or_default()
+        let slot = nodes.channels.get(&(address.to_owned(), false));
+        slot.map_or(Nanos(0), |it| it.1.slow_at())
     }
 
     /// Drops `work` when the client closes.
@@ -267,6 +272,7 @@ impl Calls {
         let mut attempts = FuturesUnordered::new();
         loop {
             let now = clock::now();
+            lock(&caller).on_progress(|at| self.slow_at(&addresses[at]));
             let next = lock(&caller).poll(now);
             match next {
                 Next::Ask(at) => {
@@ -303,7 +309,8 @@ impl Calls {
                     .channel(&address, false, CONNECT_TIMEOUT)
                     .await
                     .map_err(drop)?;
-                let revision = timeout(CONNECT_TIMEOUT, channel.call::<u64>(&Request::Revision));
+                let revision = channel.call::<u64>(&Request::Revision);
+                let revision = timeout(MAJORITY_TIMEOUT, revision);
                 let revision = revision.await.map_err(drop)?.map_err(drop)?;
                 revision.map(|_| self.prefer(&address)).map_err(drop)
             })
@@ -313,13 +320,10 @@ impl Calls {
 
     /// Sends a request about one node to that node, once.
     pub(super) async fn call_local<T: Reply>(&self, address: &str, request: Local) -> Option<T> {
-        let ask = async {
-            self.channel(address, false, self.timeout)
-                .await?
-                .call(&Request::Local(request))
-                .await
-        };
-        timeout(self.timeout, ask).await.ok()?.ok()?.ok()
+        let channel = self.channel(address, false, self.timeout).await.ok()?;
+        let request = Request::Local(request);
+        let call = (channel.progress).watch_shared(self.timeout, channel.call(&request));
+        call.await.ok()?.ok()?.ok()
     }
 
     /// The same with bytes after the request. It gives a frozen node little time, so that the caller can try others.
@@ -332,13 +336,8 @@ impl Calls {
         let channel = self.channel(address, false, CONNECT_TIMEOUT).await.ok()?;
         let request = serde_json::to_vec(&Request::Local(request)).expect("plain data");
         let call = channel.send([&request[..], b"\0", data].concat(), T::decode);
-        Some(
-            timeout(self.timeout / 4, call)
-                .await
-                .ok()?
-                .ok()?
-                .map(AnyReply::take),
-        )
+        let call = channel.progress.watch_shared(self.timeout / 4, call);
+        Some(call.await.ok()?.ok()?.map(AnyReply::take))
     }
 
     /// Sends a request to a node's Kafka listener, once. It may wait there, like a long poll.
@@ -353,7 +352,8 @@ impl Calls {
             _ => return Err(CatalogError::Unreachable(address.into())),
         };
         let request = Request::Local(Local::Listener(request));
-        match timeout(self.timeout + wait, channel.call(&request)).await {
+        let call = (channel.progress).watch_shared(self.timeout + wait, channel.call(&request));
+        match call.await {
             Ok(Ok(Ok(answer))) => Ok(answer),
             Ok(Ok(Err(CallError::Refused(refusal)))) => Err(refusal.into()),
             Ok(Ok(Err(CallError::Unavailable(reason)))) => Err(CatalogError::Unavailable(reason)),
@@ -422,7 +422,8 @@ impl Calls {
         let ((cluster, identity), (slot, progress)) = {
             let mut nodes = lock(&self.nodes);
             let slot = nodes.channels.entry((address.to_owned(), is_long_poll));
-            let slot = slot.or_default().clone();
+            let slot = slot.or_insert_with(|| (Arc::default(), self.progress.part()));
+            let slot = slot.clone();
             (nodes.cluster, slot)
         };
         let choose = move |open: &mut Vec<Channel>| {

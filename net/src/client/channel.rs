@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,11 +14,14 @@ use ringwood_core::frame::v2::{self, Received};
 use ringwood_core::id::{ClusterId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::sleep;
 
 use super::connection::{Connection, READ_SIZE};
 use super::dial;
 use super::progress::Progress;
 use super::reply::{AnyReply, Decoder, Reply};
+use super::stream::Upload;
+use crate::clock;
 use crate::security::Tls;
 
 /// Requests without a reply. A node refuses a connection with too many.
@@ -43,6 +47,7 @@ pub(crate) struct Channel {
     requests: mpsc::UnboundedSender<Outgoing>,
     /// Bounds `requests`. A request keeps its permit until its reply, also if the caller has left.
     slots: Arc<Semaphore>,
+    pub(super) progress: Progress,
 }
 
 impl Channel {
@@ -71,12 +76,13 @@ impl Channel {
             return Err(io::ErrorKind::Unsupported.into());
         }
         let (requests, received) = mpsc::unbounded_channel();
-        let identity = connection.identity;
+        let (identity, progress) = (connection.identity, connection.progress.clone());
         tokio::spawn(connection.run(received));
         Ok(Self {
             node,
             identity,
             requests,
+            progress,
             slots: Arc::new(Semaphore::new(OUTSTANDING_COUNT_MAX)),
         })
     }
@@ -138,7 +144,10 @@ impl Connection {
     async fn run(mut self, mut requests: mpsc::UnboundedReceiver<Outgoing>) -> io::Result<()> {
         let mut waiting: BTreeMap<u64, Outgoing> = BTreeMap::new();
         let (mut unsent, mut request) = (BytesMut::new(), 0);
+        let (mut upload, mut has_read) = (Upload::default(), false);
+        let mut check = pin!(sleep(Upload::CHECK_INTERVAL));
         loop {
+            let waiting_count = waiting.len();
             while let Some(received) = self.assembler.next_any().map_err(io::Error::other)? {
                 let Received::V2(v2::Message::CallReply(reply)) = received else {
                     continue;
@@ -156,6 +165,13 @@ impl Connection {
                     let _ = sender.send(body);
                 }
             }
+            if std::mem::take(&mut has_read) {
+                let is_within_reply = || {
+                    self.assembler.is_within_frame() || waiting.values().any(|it| !it.0.is_empty())
+                };
+                let ends_reply = waiting.len() < waiting_count || !is_within_reply();
+                self.progress.note_read(clock::now(), ends_reply);
+            }
             if self.buffer.capacity() == 0 {
                 self.buffer.reserve(READ_SIZE);
             }
@@ -172,10 +188,17 @@ impl Connection {
                     let frame = v2::Message::Call(v2::Call { request, body }).frame(self.tag);
                     unsent.extend_from_slice(&dial::encrypt(&mut self.tls, frame));
                 }
-                written = writer.write_buf(&mut unsent), if !unsent.is_empty() => { written?; }
+                written = writer.write_buf(&mut unsent), if !unsent.is_empty() => upload.size += written?,
                 read = reader.read_buf(&mut self.buffer) => {
                     read?;
                     self.take_buffer()?;
+                    has_read = true;
+                }
+                () = &mut check, if upload.is_large() => {
+                    check.set(sleep(Upload::CHECK_INTERVAL));
+                    if upload.advances(&self.stream) {
+                        self.progress.note_upload(clock::now());
+                    }
                 }
             }
         }

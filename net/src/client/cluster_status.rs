@@ -1,8 +1,9 @@
 //! The nodes' status replies, merged into typed values.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ringwood_core::catalog::Health;
 use ringwood_core::frame::client::{GroupStatus, ReplicaStatus, Status};
 use ringwood_core::frame::code::ReplicaState;
 use ringwood_core::id::{GroupId, NodeId};
@@ -17,6 +18,9 @@ pub struct ClusterStatus {
     pub nodes: Vec<NodeStatus>,
     /// All logs, by name.
     pub logs: BTreeMap<String, LogStatus>,
+    /// The same in the form by which plans judge nodes and quorums.
+    #[doc(hidden)]
+    pub health: Health,
 }
 
 /// The state of a node.
@@ -31,9 +35,6 @@ pub struct NodeStatus {
     pub address: String,
     /// Why it did not answer.
     pub fault: Option<LinkFault>,
-    /// A node that answered gets its heartbeats.
-    #[doc(hidden)]
-    pub is_heard: bool,
     /// Its election timeout, if it answered.
     pub election_timeout: Option<Duration>,
     /// Problems that need an operator.
@@ -166,14 +167,15 @@ impl Client {
         let statuses = reports
             .iter()
             .filter_map(|report| report.result.as_deref().ok());
-        let peers = statuses.clone().flat_map(|it| &it.peers);
-        let heard = BTreeSet::from_iter(peers.filter(|it| it.connected == 1).map(|it| it.node));
+        let mut health = Health::default();
+        statuses.clone().for_each(|it| health.observe_status(it));
+        let failed = reports.iter().filter(|it| it.result.is_err());
+        health.down.extend(failed.filter_map(|it| it.node));
         let mut logs = LogReports::by_group(statuses);
         let nodes = reports.iter().filter_map(|report| {
             let alarms = report.result.iter().flat_map(|status| &status.alarms);
             Some(NodeStatus {
                 id: report.node?,
-                is_heard: heard.contains(&report.node?.0),
                 alarms: alarms
                     .map(|alarm| String::from_utf8_lossy(alarm).into_owned())
                     .collect(),
@@ -200,6 +202,7 @@ impl Client {
         ClusterStatus {
             nodes: nodes.collect(),
             logs: named.collect(),
+            health,
         }
     }
 }

@@ -36,7 +36,7 @@ pub struct Connection {
     /// The cluster identity that the node has named, or 0.
     pub(super) identity: u64,
     timeout: Duration,
-    progress: Progress,
+    pub(super) progress: Progress,
 }
 
 /// Why a [`Connection`] failed. The text follows the node's address: see [`at`](Self::at).

@@ -30,15 +30,13 @@ use super::filling::Filling;
 use super::link::{Link, Read};
 use super::polling::Polling;
 use super::queue::{Command, LogQueue, Shared};
+use super::stream::Upload;
 use super::{AppendError, NotCommittedReason};
 use crate::clock;
 use crate::security::freshness::Freshness;
 
 /// Passes before other tasks of the runtime get a turn.
 const PASS_COUNT: usize = 16;
-
-/// The least time between two checks of the uploads.
-const UPLOAD_CHECK_INTERVAL: Nanos = Nanos::from_millis(500);
 
 /// The recipient of a token's result.
 enum Waiter {
@@ -352,13 +350,14 @@ impl Driver {
         }
     }
 
-    /// A reply cannot come before its request has got through, and no event reports that a socket's buffer drains.
+    /// A reply cannot come before its request has got through.
     fn check_uploads(&mut self, now: Nanos) {
-        if now.since(self.uploads_checked_at) >= UPLOAD_CHECK_INTERVAL {
+        if now.since(self.uploads_checked_at) >= super::nanos(Upload::CHECK_INTERVAL) {
             self.uploads_checked_at = now;
             for (connection, link) in &mut self.links {
                 if link.is_uploading() {
                     self.core.on_progress(now, *connection);
+                    link.progress.note_upload(now);
                 }
             }
         }
@@ -385,6 +384,7 @@ impl Driver {
                         self.core.tag_policy(),
                         self.shared.calls.tls.clone(),
                         task.clone(),
+                        self.shared.calls.progress.part(),
                     );
                     self.links.insert(connection, link);
                     self.needs_pass = true;
@@ -656,6 +656,7 @@ fn take_frames(
             break;
         }
     }
+    link.progress.note_read(now, has_frame);
     if !has_frame {
         core.on_progress(now, connection);
     }

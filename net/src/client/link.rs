@@ -20,7 +20,7 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 
 use super::dial::{self, Greeted};
 use super::progress::Progress;
-use super::stream::Stream;
+use super::stream::{Stream, Upload};
 use crate::security::{Session, Tls};
 
 /// The size of a read buffer. Frames refer to it in place, so it lives until they are consumed.
@@ -35,9 +35,6 @@ const SLICE_COUNT: usize = 64;
 /// Bytes encrypted at a time: few enough to be sent while they are in the cache.
 const ENCRYPT_SIZE: usize = 256 << 10;
 
-/// Fewer bytes do not show that a node reads. The kernel of a frozen one acknowledges probes too.
-const DELIVERED_SIZE_MIN: usize = 4 << 10;
-
 type Dial = Pin<Box<dyn Future<Output = io::Result<Greeted>> + Send>>;
 
 enum Stage {
@@ -48,7 +45,7 @@ enum Stage {
         tls: Option<Tls>,
         is_reported: bool,
     },
-    Dialling(Dial, Progress),
+    Dialling(Dial),
     Open(Stream),
 }
 
@@ -77,8 +74,8 @@ pub(super) struct Link {
     pub(super) piped: Vec<Bytes>,
     read: BytesMut,
     unsent: VecDeque<Bytes>,
-    /// The bytes written to the socket, less those that were delivered at the last check.
-    written_size: usize,
+    upload: Upload,
+    pub(super) progress: Progress,
     tls: Option<Session>,
     /// Frames that wait to be encrypted into `unsent`.
     unencrypted: VecDeque<Bytes>,
@@ -104,7 +101,13 @@ pub(super) enum Read {
 
 impl Link {
     /// Creates a link to `host:port`. Dialling starts with the hello, and tries all addresses of the name.
-    pub(super) fn dial(address: String, policy: TagPolicy, tls: Option<Tls>, task: Waker) -> Self {
+    pub(super) fn dial(
+        address: String,
+        policy: TagPolicy,
+        tls: Option<Tls>,
+        task: Waker,
+        progress: Progress,
+    ) -> Self {
         let is_set = AtomicBool::new(true);
         let readable = Arc::new(Readable { is_set, task });
         Self {
@@ -121,7 +124,8 @@ impl Link {
             piped: Vec::new(),
             read: BytesMut::new(),
             unsent: VecDeque::new(),
-            written_size: 0,
+            upload: Upload::default(),
+            progress,
             tls: None,
             unencrypted: VecDeque::new(),
             packer: None,
@@ -160,20 +164,19 @@ impl Link {
                     return Read::Opened;
                 }
                 let hello = self.unsent.drain(..).flatten().collect();
-                let progress = Progress::default();
                 let dial = dial::connect(
                     std::mem::take(address),
                     hello,
                     *policy,
                     tls.take(),
                     Duration::MAX,
-                    progress.clone(),
+                    self.progress.clone(),
                 );
-                self.stage = Stage::Dialling(Box::pin(dial), progress);
+                self.stage = Stage::Dialling(Box::pin(dial));
                 return self.poll_read(cx);
             }
-            Stage::Dialling(dial, progress) => match dial.as_mut().poll(cx) {
-                Poll::Pending => return Read::Dialling(progress.last_at()),
+            Stage::Dialling(dial) => match dial.as_mut().poll(cx) {
+                Poll::Pending => return Read::Dialling(self.progress.last_at()),
                 Poll::Ready(Err(error)) => return Read::Ended(fault(&error)),
                 Poll::Ready(Ok(greeted)) => {
                     self.stage = Stage::Open(greeted.stream);
@@ -248,12 +251,7 @@ impl Link {
 
     /// Whether the link is busy with what was written, and has delivered some of it since the last call.
     pub(super) fn is_uploading(&mut self) -> bool {
-        let Stage::Open(Stream::Tcp(stream)) = &self.stage else {
-            return false;
-        };
-        let unsent_size = crate::ring::unsent_size(stream).unwrap_or(0);
-        let written_size = std::mem::replace(&mut self.written_size, unsent_size);
-        unsent_size > 0 && written_size >= unsent_size + DELIVERED_SIZE_MIN
+        matches!(&self.stage, Stage::Open(stream) if self.upload.advances(stream))
     }
 
     /// Writes queued bytes until the socket would block.
@@ -298,7 +296,7 @@ impl Link {
             }
             match Pin::new(&mut *stream).poll_write_vectored(cx, &slices[..count]) {
                 Poll::Ready(Ok(sent)) => {
-                    self.written_size = self.written_size.saturating_add(sent);
+                    self.upload.size = self.upload.size.saturating_add(sent);
                     advance(&mut self.unsent, sent);
                 }
                 Poll::Ready(Err(error)) => return Err(fault(&error)),

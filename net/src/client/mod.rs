@@ -272,7 +272,7 @@ impl Client {
     pub async fn accept_loss(&self, log: &str) -> Result<Vec<NodeReport>, FetchError> {
         if self.group(log).is_some() {
             let change = admin::Change::StartEpochs(vec![log.into()]);
-            let _ = tokio::time::timeout(EPOCH_TIMEOUT, self.apply(&change)).await;
+            let _ = self.unless_silent(EPOCH_TIMEOUT, self.apply(&change)).await;
         }
         self.confirm_loss(log).await
     }
@@ -314,6 +314,7 @@ impl Client {
             answer,
         });
         if let Some(reports) = asked.await {
+            self.note_round_trips(reports.iter().filter_map(|it| it.result.as_deref().ok()));
             return reports;
         }
         let cluster = self.shared().cluster();

@@ -296,6 +296,8 @@ pub(super) struct Shared {
     /// The connections that have ended. Their nodes may have restarted.
     pub(super) closed_count: AtomicU64,
     pub(super) polled_ns: AtomicU64,
+    /// The longest round trip between two nodes.
+    pub(super) round_trip_ns: AtomicU64,
     inbox: Mutex<Inbox>,
     spares: Mutex<Spares>,
     logs: RwLock<HashMap<String, Arc<LogQueue>>>,
@@ -324,6 +326,7 @@ impl Shared {
             revision: watch::Sender::default(),
             closed_count: AtomicU64::new(0),
             polled_ns: AtomicU64::new(0),
+            round_trip_ns: AtomicU64::new(0),
             inbox: Mutex::default(),
             spares: Mutex::default(),
             logs: RwLock::default(),

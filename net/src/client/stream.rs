@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -16,6 +17,35 @@ use crate::pipe::ClientEnd;
 pub(super) enum Stream {
     Tcp(TcpStream),
     Pipe(ClientEnd),
+}
+
+/// Fewer bytes do not show that a node reads. The kernel of a frozen one acknowledges probes too.
+const DELIVERED_SIZE_MIN: usize = 4 << 10;
+
+/// Follows the bytes that were written to a socket. No event reports that its buffer drains.
+#[derive(Debug, Default)]
+pub(super) struct Upload {
+    /// The bytes written, less those that were delivered at the last check.
+    pub(super) size: usize,
+}
+
+impl Upload {
+    /// The least time between two checks.
+    pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+    pub(super) fn is_large(&self) -> bool {
+        self.size >= DELIVERED_SIZE_MIN
+    }
+
+    /// Whether the socket is busy with those bytes, and has delivered some of them since the last check.
+    pub(super) fn advances(&mut self, stream: &Stream) -> bool {
+        let unsent_size = match stream {
+            Stream::Tcp(stream) => crate::ring::unsent_size(stream).unwrap_or(0),
+            Stream::Pipe(_) => 0,
+        };
+        let size = std::mem::replace(&mut self.size, unsent_size);
+        unsent_size > 0 && size >= unsent_size + DELIVERED_SIZE_MIN
+    }
 }
 
 impl AsyncRead for Stream {

@@ -129,7 +129,7 @@ impl Control {
             self.ask_each(nodes, Local::AwaitRevision(self.revision()), on_answer)
         };
         let (alive, suspect) = self.alive_and_suspect();
-        let _ = tokio::join!(ask(alive), timeout(self.short_wait(), ask(suspect)));
+        tokio::join!(ask(alive), self.wait_briefly(ask(suspect)));
         let catalog = self.catalog();
         let missing = missing.take().into_iter();
         let names = missing.map(|it| catalog.topology().name_of(it).to_owned());

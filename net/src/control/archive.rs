@@ -165,6 +165,7 @@ impl Control {
                 topology: self.shared.published.subscribe(),
                 catalog: catalog.clone(),
                 peers: peers.clone(),
+                links: self.links.clone(),
                 client: loopback::own_client(self.setup.listening, &self.setup.security),
                 notices: self.setup.notices.clone(),
                 metrics: Arc::clone(&self.shared.archive_metrics),

@@ -18,9 +18,9 @@ use ringwood_core::compaction::{Cleaner, Error, Host, Logs, Policy};
 use ringwood_core::id::{GroupId, Nanos, NodeId};
 use ringwood_core::lease::BACKUP_LEASE;
 use ringwood_core::topology::{Log, Settings};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::{Control, Shared, TIMEOUT};
+use super::{Control, Links, Shared, TIMEOUT};
 use crate::client::{Cause, Client, ClientBuilder, FetchError, loopback};
 use crate::clock;
 use crate::disk::disk_space;
@@ -93,6 +93,7 @@ struct Cleaners {
     dir: PathBuf,
     notices: Notices,
     security: Security,
+    links: Links,
 }
 
 struct Turn {
@@ -107,6 +108,7 @@ struct Turn {
 struct Node<'a> {
     dir: &'a Path,
     client: &'a Client,
+    links: &'a Links,
     voters: &'a [NodeId],
     /// The time when the step began, also on the monotonic clock.
     began: (Dates, Nanos),
@@ -128,6 +130,7 @@ impl Control {
                 dir: self.setup.dir.clone(),
                 notices: self.setup.notices.clone(),
                 security: self.setup.security.clone(),
+                links: self.links.clone(),
             };
             match TaskThread::start("cleaner", || cleaners.run()) {
                 Ok(_running) => std::future::pending().await,
@@ -161,7 +164,7 @@ impl Cleaners {
                 let log = self.shared.published.borrow().logs.get(&group).cloned();
                 if let Some(log) = log.filter(|it| it.compaction.is_on() && it.restoring.is_none())
                     && let Some(logs) = client.compacted(&log.name, group)
-                    && let Ok(Ok(offsets)) = timeout(TIMEOUT, logs.offsets(false)).await
+                    && let Ok(Ok(offsets)) = self.links.wait(TIMEOUT, logs.offsets(false)).await
                 {
                     // The last record always stays in the main log.
                     let count = offsets.stored.end.saturating_sub(offsets.stored.start + 1);
@@ -214,6 +217,7 @@ impl Cleaners {
                     began: (dates, now),
                     dir: &self.dir,
                     client,
+                    links: &self.links,
                     voters: &log.voters,
                     quorum_room: Cell::new(None),
                     working_since: Cell::new(Instant::now()),
@@ -289,7 +293,7 @@ impl Node<'_> {
     /// The free bytes that a majority of the voters has. One that does not answer sets no limit.
     async fn ask_voters(&self) -> u64 {
         let ask = async |node: &NodeId| {
-            let disk = timeout(ROOM_WAIT_MAX, self.client.node_disk(*node)).await;
+            let disk = (self.links.wait(ROOM_WAIT_MAX, self.client.node_disk(*node))).await;
             disk.ok().flatten().map_or(u64::MAX, |it| it.available)
         };
         let mut rooms = join_all(self.voters.iter().map(ask)).await;

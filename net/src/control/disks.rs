@@ -10,7 +10,7 @@ use ringwood_core::catalog::{Disk, Expiries, Health, Obstacle};
 use ringwood_core::frame::v2::VERSION_6;
 use ringwood_core::id::NodeId;
 use tokio::task::spawn_local;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::{Control, RETRY_PAUSE};
 use crate::disk::disk_space;
@@ -116,7 +116,7 @@ impl Control {
             };
             drop(ask(silent));
             // Figures that come later serve the next request.
-            let _ = timeout(self.short_wait(), ask(expected)).await;
+            self.wait_briefly(ask(expected)).await;
             *asked_at = Some(Instant::now());
         }
         let answers = lock(answers);

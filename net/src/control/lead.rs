@@ -10,7 +10,7 @@ use ringwood_core::catalog::{Action, Change, Check, Healer, Health, Refusal};
 use ringwood_core::id::Nanos;
 use ringwood_core::lease::{Command, Expiries};
 use ringwood_core::topology::{CATALOG, CATALOG_NAME, Level};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::writes::Author;
 use super::{Control, LAST_BACKUP_LEASE, RETRY_PAUSE, TIMEOUT};
@@ -194,7 +194,7 @@ impl Control {
             let asking = self.ask_each::<Vec<String>, _>(voters, Local::Healing, |_, answer| {
                 waits.extend(answer.into_iter().flat_map(|it| it.1));
             });
-            let _ = timeout(self.short_wait(), asking).await;
+            self.wait_briefly(asking).await;
         }
         waits
     }

@@ -60,6 +60,7 @@ use tokio::time::Instant;
 pub use self::clean::Compaction;
 pub use self::clocks::NodeClocks;
 use self::leadership::Leaderships;
+pub(crate) use self::survey::Links;
 use crate::client::{Client, loopback};
 use crate::clock;
 use crate::config::{Addresses, Identity};
@@ -169,7 +170,7 @@ struct Control {
     waiters: RefCell<Waiters>,
     stamps: RefCell<Stamps>,
     disks: disks::Disks,
-    dial_times: survey::DialTimes,
+    links: Links,
     /// Held while a snapshot is fetched.
     pulling: tokio::sync::Mutex<()>,
     /// Held from planning a change until it commits, so that each plan sees the one before.
@@ -271,7 +272,7 @@ impl Control {
             waiters: RefCell::default(),
             stamps: RefCell::default(),
             disks: Default::default(),
-            dial_times: Default::default(),
+            links: Links::default(),
             pulling: Default::default(),
             planning: Default::default(),
         }

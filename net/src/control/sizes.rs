@@ -7,7 +7,6 @@ use ringwood_core::catalog::call::Local;
 use ringwood_core::id::GroupId;
 use ringwood_core::shard::observe::LogSize;
 use tokio::sync::Notify;
-use tokio::time::timeout;
 
 use super::Control;
 
@@ -38,7 +37,7 @@ impl Control {
             }
         });
         tokio::select! {
-            _ = timeout(WAIT_MAX + self.distance(), asking) => {}
+            _ = self.links.wait(WAIT_MAX, asking) => {}
             () = complete.notified() => {}
         }
         let named = |(id, size)| Some((topology.logs.get(&id)?.name.clone(), size));

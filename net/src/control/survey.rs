@@ -11,7 +11,7 @@ use ringwood_core::id::{ClusterId, GroupId, Index, NodeId};
 use ringwood_core::topology::{KAFKA_GROUPS_LOG, ReplicaSummary, are_foreign, topic_of};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::client::channel::{Channel, ForeignNode};
@@ -30,15 +30,37 @@ const SHORT_WAIT: Duration = Duration::from_millis(300);
 const DIAL_TIME_MAX: Duration = Duration::from_millis(1_500);
 
 /// A store may take 30 s to answer the node that is asked.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(35);
+const STORE_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// For each node, the address that worked and its answer.
 type Answers<T> = BTreeMap<NodeId, io::Result<(String, T)>>;
 
 type Obstacles = BTreeMap<NodeId, Vec<Obstacle>>;
 
-/// How long the last connection to each node took to open, unless it failed. That is two or three round trips.
-pub(super) type DialTimes = Arc<Mutex<BTreeMap<NodeId, Duration>>>;
+/// What the questions so far have shown about the links to the nodes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Links {
+    /// How long the last connection to each node took to open, unless it failed. That is two or three round trips.
+    dial_times: Arc<Mutex<BTreeMap<NodeId, Duration>>>,
+    progress: Progress,
+}
+
+impl Links {
+    /// What the farthest node adds to the time for a new connection and a call.
+    pub(crate) fn distance(&self) -> Duration {
+        let longest = lock(&self.dial_times).values().max().copied();
+        2 * longest.map_or(Duration::ZERO, |it| DIAL_TIME_MAX.min(it))
+    }
+
+    /// Waits for answers for as long as suits a local network, plus the distance, and while a slow one arrives.
+    pub(crate) fn wait<F: Future>(
+        &self,
+        wait: Duration,
+        answers: F,
+    ) -> impl Future<Output = io::Result<F::Output>> {
+        self.progress.watch_shared(wait + self.distance(), answers)
+    }
+}
 
 /// Tries all addresses at once. Only an answer from the expected node counts.
 async fn ask(
@@ -48,11 +70,11 @@ async fn ask(
     addresses: Vec<String>,
     request: Local,
     decode: Decoder,
-    dial_times: DialTimes,
+    links: Links,
 ) -> io::Result<(String, AnyReply)> {
-    let (progress, began) = (Progress::default(), Instant::now());
+    let (progress, began) = (links.progress.part(), Instant::now());
     let limit = match request {
-        Local::FindObject(..) => SEARCH_TIMEOUT,
+        Local::FindObject(..) | Local::FindMarker(..) | Local::ProbeArchive(..) => STORE_TIMEOUT,
         _ => TIMEOUT,
     };
     // A lineage can stop a node, and a former member's place may have gone to a founder of another cluster.
@@ -76,14 +98,14 @@ async fn ask(
     let mut attempts: JoinSet<_> = addresses.into_iter().map(open).collect();
     let ask = async {
         let mut failure = io::Error::other("another node answers there");
-        while let Some(attempt) = attempts.join_next().await {
+        while let Some(attempt) = progress.watch(TIMEOUT, attempts.join_next()).await? {
             match attempt? {
                 (Ok(channel), _) if is_foreign(channel.identity) => {
                     failure = io::Error::other(ForeignNode);
                 }
                 (Err(_), _) if failure.get_ref().is_some_and(|it| it.is::<ForeignNode>()) => {}
                 (Ok(channel), address) if channel.node == node => {
-                    lock(&dial_times).insert(node, began.elapsed());
+                    lock(&links.dial_times).insert(node, began.elapsed());
                     let answer = channel.call_any(&Request::Local(request), decode).await?;
                     let answer = answer.map_err(|error| match error {
                         // An older release does not know the request.
@@ -102,7 +124,7 @@ async fn ask(
     };
     let answer = progress.watch(limit, ask).await.flatten();
     if answer.is_err() {
-        lock(&dial_times).remove(&node);
+        lock(&links.dial_times).remove(&node);
     }
     answer
 }
@@ -121,19 +143,9 @@ impl Control {
         )
     }
 
-    /// What the farthest node adds to the time for a new connection and a call.
-    pub(super) fn distance(&self) -> Duration {
-        let (catalog, mut times) = (self.catalog(), lock(&self.dial_times));
-        times.retain(|node, _| catalog.topology().nodes.contains_key(node));
-        2 * times
-            .values()
-            .max()
-            .map_or(Duration::ZERO, |it| DIAL_TIME_MAX.min(*it))
-    }
-
-    /// The wait for answers that a request can do without.
-    pub(super) fn short_wait(&self) -> Duration {
-        SHORT_WAIT + self.distance()
+    /// Waits for answers that a request can do without.
+    pub(super) async fn wait_briefly(&self, answers: impl Future) {
+        let _ = self.links.wait(SHORT_WAIT, answers).await;
     }
 
     pub(super) fn all_nodes(&self) -> Vec<NodeId> {
@@ -184,6 +196,8 @@ impl Control {
             .iter()
             .map(|it| (it.id, it.address))
             .collect();
+        let is_member = |node: &NodeId| self.catalog().topology().nodes.contains_key(node);
+        lock(&self.links.dial_times).retain(|node, _| is_member(node));
         let mut unsent = Vec::new();
         for node in nodes {
             let mut addresses = Vec::from_iter(self.setup.addresses.of(&self.catalog(), node));
@@ -199,7 +213,7 @@ impl Control {
                 addresses,
                 request.clone(),
                 decode,
-                Arc::clone(&self.dial_times),
+                self.links.clone(),
             );
             unsent.push(async move { (node, answer.await) });
         }
@@ -249,11 +263,7 @@ impl Control {
         let observe = |node, answer: io::Result<(_, Vec<ReplicaSummary>)>| {
             health.observe_faults(node, &answer.unwrap_or_default().1);
         };
-        let _ = timeout(
-            self.short_wait(),
-            self.ask_each(nodes, Local::Replicas, observe),
-        )
-        .await;
+        (self.wait_briefly(self.ask_each(nodes, Local::Replicas, observe))).await;
         health.uncopyable
     }
 
@@ -317,7 +327,7 @@ impl Control {
         };
         tokio::select! {
             () = self.ask_each(Vec::from_iter(voters), Local::Replicas, observe) => {}
-            _ = timeout(self.short_wait(), done.notified()) => {}
+            () = self.wait_briefly(done.notified()) => {}
         }
         health
     }
@@ -364,7 +374,7 @@ impl Control {
                     vec![address.clone()],
                     Local::Replicas,
                     Vec::<ReplicaSummary>::decode,
-                    DialTimes::default(),
+                    Links::default(),
                 );
                 answers.insert(node, answer.await.map(|(address, it)| (address, it.take())));
             }
@@ -388,7 +398,7 @@ impl Control {
                     Err(_) => health.suspect.extend([node]),
                 }
             });
-        let _ = timeout(self.short_wait(), asking).await;
+        self.wait_briefly(asking).await;
     }
 
     /// A replica counts once it has reached what was committed when the check began. Obstacles get as long to pass.
@@ -430,7 +440,7 @@ impl Control {
                     .extend(log.voters.iter().filter(lacks).map(|node| (*group, *node)));
             }
             let verdict = self.catalog().check_stop(names, health);
-            if verdict.is_ok() || started.elapsed() > TIMEOUT {
+            if verdict.is_ok() || started.elapsed() > TIMEOUT + self.links.distance() {
                 return Ok(verdict?);
             }
             sleep(2 * RETRY_PAUSE).await;

@@ -490,6 +490,7 @@ impl Connection {
         self.outbox.may_pack = self.assembler.has_read_batch();
         let is_within_frame = self.assembler.is_within_frame();
         self.timeouts.on_received(now, frame_count, is_within_frame);
+        self.timeouts.on_frame_size(now, self.assembler.held_size());
     }
 }
 

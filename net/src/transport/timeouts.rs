@@ -12,8 +12,9 @@ const STALL: Nanos = Nanos::from_millis(500);
 /// Handshake timeout.
 const HELLO: Nanos = Nanos::from_millis(2_000);
 
-/// From a frame's first byte to its last: the largest, 2 MiB, at 200 KB/s.
+/// A frame must grow by [`FRAME_STEP`] bytes within this time, or end.
 const FRAME: Nanos = Nanos::from_millis(10_000);
+const FRAME_STEP: usize = 64 << 10;
 
 /// Idle timeout for clients. One that is waiting for a reply, such as a tailing reader, is not
 /// idle.
@@ -61,8 +62,9 @@ pub(crate) struct Timeouts {
     since: Nanos,
     /// The last activity.
     active_at: Nanos,
-    /// When the incomplete frame began.
+    /// When the incomplete frame began or last grew by a step, and its steps by then.
     frame_since: Option<Nanos>,
+    step_count: usize,
     /// Unanswered requests. Each client request gets one reply.
     unanswered: u32,
 }
@@ -74,6 +76,7 @@ impl Timeouts {
             since: now,
             active_at: now,
             frame_since: None,
+            step_count: 0,
             unanswered: 0,
         }
     }
@@ -99,6 +102,13 @@ impl Timeouts {
             self.frame_since = None;
         } else if frame_count > 0 || self.frame_since.is_none() {
             self.frame_since = Some(now);
+        }
+    }
+
+    /// Records how much of the incomplete frame has arrived.
+    pub(crate) fn on_frame_size(&mut self, now: Nanos, size: usize) {
+        if std::mem::replace(&mut self.step_count, size / FRAME_STEP) < self.step_count {
+            self.restart(now);
         }
     }
 
@@ -137,9 +147,9 @@ impl Timeouts {
                 .then_some(Overdue::Refuse("handshake timed out after 2 s")),
             // The peer reconnects and resumes from what arrived.
             Phase::Peer if is_frame_late => Some(Overdue::End),
-            Phase::Client if is_frame_late => {
-                Some(Overdue::Refuse("frame still incomplete after 10 s"))
-            }
+            Phase::Client if is_frame_late => Some(Overdue::Refuse(
+                "frame still incomplete after 10 s at under 6 KiB/s",
+            )),
             Phase::Client
                 if self.unanswered == 0 && !is_sending && is_late(self.active_at, IDLE) =>
             {
@@ -193,6 +203,17 @@ mod tests {
             // Completing a frame restarts the timer.
             timeouts.on_received(BEGIN.after(FRAME), 1, true);
             assert_eq!(timeouts.overdue(BEGIN.after(FRAME), false), None);
+        }
+    }
+
+    #[test]
+    fn the_largest_frame_arrives_over_a_slow_link() {
+        let mut timeouts = at(Phase::Peer);
+        for second in 0..200 {
+            let now = BEGIN.after(Nanos::from_millis(1_000 * second));
+            timeouts.on_received(now, 0, true);
+            timeouts.on_frame_size(now, 10_000 * second as usize);
+            assert_eq!(timeouts.overdue(now, false), None);
         }
     }
 

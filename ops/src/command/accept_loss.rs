@@ -192,7 +192,8 @@ async fn accept_for_kept(
     let fault = |error| connect::fetch_failure(&kept, 0, error);
     loop {
         connect::require_authorised(&client.confirm_loss(&kept).await.map_err(fault)?)?;
-        match tokio::time::timeout(10 * POLL_INTERVAL, client.end_offset(&kept)).await {
+        let wait = client.with_distance(10 * POLL_INTERVAL);
+        match tokio::time::timeout(wait, client.end_offset(&kept)).await {
             Ok(Ok(_)) => return Ok(()),
             _ if Instant::now() >= deadline => return Err(fault(FetchError::NoLeader)),
             _ => tokio::time::sleep(POLL_INTERVAL).await,

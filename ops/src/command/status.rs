@@ -25,10 +25,7 @@ use tokio::task::JoinSet;
 use super::admin::op::progress;
 use layout::paragraphs;
 
-/// How long a lagging replica or a missing link is watched before it is reported.
-const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Pause between two surveys during that time.
+/// Pause between two surveys while a lagging replica or a missing link is watched.
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a node may take to report its gossip view.
@@ -52,7 +49,7 @@ const ROW_COUNT_SHORT: usize = 32;
 ///   0  healthy
 ///   3  no node is reachable
 ///   4  a node is down or has an alarm, a log has no leader, or a replica is not following
-///      (which includes lagging for 2 s without progress)
+///      (which includes lagging for 2 s without progress; longer on a far link)
 ///   7  no log has a leader
 #[derive(Debug, clap::Args)]
 #[command(
@@ -122,7 +119,7 @@ pub(super) async fn collect(client: &Client) -> Document {
     let overview = client.try_overview().await;
     let mut survey = connect::survey_with(client, overview.as_ref()).await;
     let (mut stalls, started) = (Stalls::of(&survey), Instant::now());
-    while !stalls.is_empty() && started.elapsed() < STALL_TIMEOUT {
+    while !stalls.is_empty() && started.elapsed() < stalls.watch_time(&survey) {
         tokio::time::sleep(STALL_POLL_INTERVAL).await;
         survey = connect::survey_with(client, overview.as_ref()).await;
         stalls.confirm(&survey);

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringwood_bench::relay::Relays;
-use ringwood_testing::{Fleet, proxy, proxy_replies};
+use ringwood_testing::{
+    Fleet, command, eventually, feed, proxy, proxy_replies, setting, stderr, unused_address,
+};
 
+use crate::kafka::python::has_clients;
 use crate::security::{secure_fleet, serve};
 
 /// Carries 1 Mbit/s, so that a large record takes longer than any wait for a reply.
@@ -57,4 +60,86 @@ fn a_slow_link_carries_each_record_once() {
         800_001
     );
     assert!((800_000..900_000).contains(&carried.load(Ordering::Relaxed)));
+}
+
+/// In this order, each succeeds without a longer `--timeout`.
+const COMMANDS: &str = "\
+    status; gossip; cluster show; cluster set --heal-after 1h -y; cluster upgrade -y; cluster set --archive ARCHIVE -y; \
+    log create a b -y; append a; read a; tail a --from 0 --count 1; log list; log describe a; \
+    log alter a --retain-for 7d -y; log fence b 3 -y; log trim a --before 1 -y; log accept-loss a --dry-run; \
+    leader transfer a n2 -y; leader balance -y; log delete b -y; \
+    topic create t -p 3; topic produce t; topic consume t -e; topic list; topic describe t; topic alter t -p 4 -y; KCAT; \
+    consumer list; consumer describe g; consumer seek g --to start -y; consumer delete g -y; topic trim t -p 0 --before 0 -y; \
+    lease acquire x --holder me --ttl 1m; lease renew x --holder me; lease list; lease release x --holder me; \
+    elect y --ttl 20s -- true; \
+    member list; member history; member balance --dry-run; node safe-to-stop n3; node drain n3 -y; node undrain n3 -y; op list; \
+    user grant alice read --logs a; user password alice --generate; user list; user revoke alice read --logs a -y; user delete alice -y; \
+    backup create backups; backup restore-log backups a --as copy -y; topic delete t -y; scrub; bug-report report; \
+    JOIN; member replace n3 n4 --dry-run; member add n4 --dry-run; member remove n4 -y";
+
+/// Every connection passes a relay: those of the commands, of Kafka's clients, and between the nodes.
+#[test]
+#[ignore = "takes minutes"]
+fn every_command_works_across_continents() {
+    if !has_clients() {
+        return;
+    }
+    let round_trip = Duration::from_millis(setting("ROUND_TRIP_MS", 400) as u64);
+    // Four nodes, three Kafka listeners, and the place from which all are dialled.
+    let own = Vec::from_iter((0..8).map(|_| unused_address()));
+    let relays = Relays::start(&own, round_trip).unwrap();
+    let far = |at: usize| relays.address(7, at).to_string();
+    let mut fleet = Fleet::init(0, "");
+    fleet.run("cert init");
+    fleet.tls = Some("admin".into());
+    let start = |fleet: &mut Fleet, at: usize, args: &str| {
+        let name = format!("n{}", at + 1);
+        fleet.addresses.insert(name.clone(), far(at));
+        let args = format!("--tls-cert certs/{name}.crt --listen {} {args}", own[at]);
+        serve(fleet, &name, &args);
+    };
+    let voters = Vec::from_iter((0..3).map(|at| format!("n{}={}", at + 1, far(at)))).join(",");
+    let logs = Vec::from_iter((0..setting("LOGS", 2_000)).map(|it| format!("l{it}"))).join(",");
+    (1..=4).for_each(|it| _ = fleet.run(&format!("cert issue --node n{it} --host 127.0.0.1")));
+    for (at, name) in ["n1", "n2", "n3"].into_iter().enumerate() {
+        let layout = format!("--cluster c --shards 1 --voters {voters} --logs {logs}");
+        fleet.run(&format!("init {name} --node {name} {layout}"));
+        let kafka = format!("--kafka {} --kafka-advertise {}", own[4 + at], far(4 + at));
+        start(&mut fleet, at, &kafka);
+    }
+    eventually("the cluster is healthy", || fleet.succeeds("status"));
+    let mut failures = Vec::new();
+    for line in COMMANDS.split("; ") {
+        let began = Instant::now();
+        let line = line.replace("ARCHIVE", &fleet.dir("archive").to_string_lossy());
+        let output = match &*line {
+            "KCAT" => {
+                let tls = "-X security.protocol=ssl -X ssl.ca.location=certs/ca.crt \
+                    -X ssl.certificate.location=certs/admin.crt -X ssl.key.location=certs/admin.key";
+                let kcat = |args: &str, input: &[u8]| {
+                    let args = format!("120 kcat -q -m 60 -b {} {tls} {args}", far(4));
+                    feed(command("timeout", &args).current_dir(fleet.dir("")), input)
+                };
+                let sent = kcat("-P -t t -X transactional.id=x", b"3\n4\n");
+                assert!(sent.status.success(), "{sent:?}");
+                let read = kcat("-e -X auto.offset.reset=earliest -G g t", b"");
+                assert_eq!(read.stdout.len(), "1\n2\n3\n4\n".len(), "{read:?}");
+                read
+            }
+            "JOIN" => {
+                let join = fleet.join_args("n4", "n4", &far(3));
+                let joined = fleet.output(&format!("{join} --tls-cert certs/n4.crt"));
+                start(&mut fleet, 3, "");
+                eventually("n4 answers", || fleet.succeeds("member add n4 --dry-run"));
+                joined
+            }
+            line => feed(&mut fleet.command(line), b"1\n2\n"),
+        };
+        println!("{:5.1} s: {line}", began.elapsed().as_secs_f64());
+        if !output.status.success() {
+            let printed = String::from_utf8_lossy(&output.stdout);
+            failures.push(format!("{line}: {printed:.300} {}", stderr(&output)));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

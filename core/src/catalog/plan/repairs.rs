@@ -113,10 +113,17 @@ impl Planner<'_> {
         is_automatic: bool,
     ) -> Result<Moves, Refusal> {
         let (_, left) = rebuild(self.catalog, self.health, &mut placer, dead);
-        let targets = match is_automatic {
-            true => self.harmless_targets(&placer),
-            false => placer.targets(),
-        };
+        let mut targets = placer.targets();
+        if is_automatic {
+            // A node behind a broken link keeps the logs whose majorities it reaches.
+            targets = self.harmless_targets(&placer);
+            targets.retain(|group, _| {
+                let voters = self.catalog.origin_of(*group);
+                let is_lost = |it: &NodeId| !self.health.is_in_contact(*it, voters);
+                dead.iter().filter(|it| voters.contains(it)).any(is_lost)
+                    || !dead.iter().any(|it| voters.contains(it))
+            });
+        }
         let moves = self.moves(&placer, targets, Vec::new(), Vec::new())?;
         let names = self.catalog.names(dead);
         if moves.targets.is_empty() && left.is_empty() {

@@ -224,6 +224,27 @@ fn a_running_node_is_rebuilt_only_if_it_is_cut_off_from_a_majority() {
 }
 
 #[test]
+fn a_node_keeps_the_logs_whose_majorities_it_reaches() {
+    let mut it = Watched::new(Cluster::in_racks("abcabc"));
+    it.cluster.create_topic("t", 24, replicas(3));
+    let before = Vec::from_iter((1..=24).map(|log| (log, it.cluster.holders(log))));
+    let held = Vec::from_iter(before.into_iter().filter(|it| it.1.contains(&4)));
+    let (cut, health) = (&held[0].1, &mut it.cluster.health);
+    assert!(held.iter().any(|it| it.1 != *cut));
+    health.gossiping = (1..=6).map(NodeId).collect();
+    for peer in cut.iter().copied().filter(|it| *it != 4) {
+        for (node, peer) in [(4, peer), (peer, 4)] {
+            let reports = health.obstacles.entry(NodeId(node)).or_default();
+            reports.push(Obstacle::BrokenLink(NodeId(peer)));
+        }
+    }
+    it.pass(60, &[]);
+    for (log, holders) in &held {
+        assert_eq!(it.cluster.holders(*log).contains(&4), holders != cut);
+    }
+}
+
+#[test]
 fn a_full_disk_is_not_relieved_at_the_cost_of_a_rack() {
     let mut it = Watched::new(Cluster::in_racks("abca"));
     it.cluster.create_topic("t", 6, replicas(3));

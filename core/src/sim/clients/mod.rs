@@ -9,9 +9,13 @@ pub(crate) mod tokens;
 
 use self::model::{Client, ClientEffect, Context, Role};
 use self::real::{NetworkAction, REAL_CLIENT_COUNT, RealClient};
+use crate::id::Nanos;
 use crate::sim::report::trace::Lane;
 use crate::sim::world::World;
 use crate::sim::world::network::{Chunk, Direction, End, Party, StreamId};
+
+/// About the most that a real client's requests and replies have in flight. Its timeouts allow for that.
+const IN_FLIGHT_SIZE: u64 = 100_000;
 
 #[derive(Debug)]
 pub(crate) enum ClientInput {
@@ -78,11 +82,18 @@ impl World<'_> {
     pub(crate) fn add_real_clients(&mut self) {
         for number in 0..REAL_CLIENT_COUNT {
             let position = number % self.groups.len();
+            // Unlimited, or 1, 10 or 100 Mbit/s. The largest records would make a run too long.
+            let byte_span = match self.swarm.record_size_max {
+                ..10_000 => Nanos(self.rng.pick(&[0, 0, 8_000, 800, 80])),
+                _ => Nanos(0),
+            };
+            self.network.link_byte_span[self.swarm.node_count + self.clients.len()] = byte_span;
             let client = RealClient::new(
                 number,
                 self.groups[position],
                 position,
-                &self.swarm,
+                (self.swarm.election_timeout()).max(Nanos(IN_FLIGHT_SIZE * byte_span.0)),
+                self.swarm.node_count,
                 &mut self.rng,
             );
             self.start_client(AnyClient::Real(Box::new(client)));

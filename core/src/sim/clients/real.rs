@@ -23,7 +23,6 @@ use crate::log::block::records;
 use crate::sim::check::history::{
     RECORD_SIZE_MIN, check_blocks, put_submitted_record, record_number,
 };
-use crate::sim::plan::swarm::Swarm;
 use crate::sim::rng::Rng;
 use crate::sim::world::network::{Chunk, Party, StreamId};
 use crate::sim::world::node::{CLUSTER, voter};
@@ -104,17 +103,16 @@ impl RealClient {
         number: usize,
         group: GroupId,
         position: usize,
-        swarm: &Swarm,
+        timeout_min: Nanos,
+        node_count: usize,
         rng: &mut Rng,
     ) -> Self {
         let producer = FIRST_PRODUCER + number as u64;
         // Short timeouts expire during faults, which ends epochs and gives unknown outcomes.
-        let mut timeout = || Nanos(swarm.election_timeout().0 * rng.pick(&[1, 3, 30]));
+        let mut timeout = || Nanos(timeout_min.0 * rng.pick(&[1, 3, 30]));
         let (append_timeout, request_timeout) = (timeout(), timeout());
         let mut client = Client::new(Config {
-            addresses: (0..swarm.node_count)
-                .map(|node| voter(node).address)
-                .collect(),
+            addresses: (0..node_count).map(|node| voter(node).address).collect(),
             identity: Identity {
                 producer: ProducerId(producer),
                 epoch: Epoch(1),
@@ -195,6 +193,7 @@ impl RealClient {
             ClientInput::Tick => self.client.step(now, Input::Tick, &mut self.effects),
             ClientInput::Connected(stream) => {
                 let connection = connection_of(stream).expect("the client dialled it");
+                self.client.on_progress(now, connection);
                 self.client
                     .step(now, Input::Connected { connection }, &mut self.effects);
             }

@@ -1,6 +1,6 @@
 //! The simulated network: connections that deliver opaque bytes in order, unless a fault interferes.
 //!
-//! A frame travels as one packet or two. Its delay and faults are drawn when it is sent. At delivery, a
+//! A frame travels as one packet or two, unless its link is slow. Its delay and faults are drawn when it is sent. At delivery, a
 //! blocked link or a stalled receiver can still delay or drop it.
 
 use std::collections::VecDeque;
@@ -14,6 +14,9 @@ use crate::sim::rng::Rng;
 
 /// A reset can discard the resets before it. Without this limit, none might reach a busy sender on a slow link.
 const LOST_RESET_COUNT_MAX: u32 = 500;
+
+/// A link with a limited rate delivers a frame in parts of this size.
+const PACKET_SIZE: usize = 1_448;
 
 /// The index of a node or client. Nodes come first.
 pub(crate) type Party = usize;
@@ -102,6 +105,8 @@ pub(crate) struct Network {
     clogged_until: Vec<Nanos>,
     /// By party: the time to receive one byte, or zero for unlimited bandwidth.
     byte_span: Vec<Nanos>,
+    /// By party: the same for its own link, in both directions. That is no fault, and never heals.
+    pub(crate) link_byte_span: Vec<Nanos>,
     /// Writes that need a retransmission, per mille, on the links of each party. A link has the higher
     /// rate of its ends.
     pub(crate) loss_per_mille: Vec<u32>,
@@ -115,6 +120,7 @@ impl Network {
             clogged_until: vec![Nanos(0); party_count],
             loss_per_mille: vec![0; party_count],
             byte_span: vec![Nanos(0); party_count],
+            link_byte_span: vec![Nanos(0); party_count],
         }
     }
 
@@ -274,7 +280,8 @@ impl Network {
                 due = due.after(Nanos(rng.below(swarm.slow_span.0 + 1)));
             }
         }
-        let transfer_time = Nanos(self.byte_span[to].0 * bytes.len() as u64);
+        let link_span = self.link_byte_span[from].max(self.link_byte_span[to]);
+        let transfer_time = Nanos(self.byte_span[to].max(link_span).0 * bytes.len() as u64);
         let due = due.max(last_due).after(transfer_time);
         let is_duplicated = has_faults && rng.per_mille(swarm.duplicate_per_mille);
         let mut chunk = Chunk {
@@ -287,29 +294,27 @@ impl Network {
             chunk = chunk.damaged(rng);
         }
         stream.sizes[direction] += chunk.bytes.len();
-        if rng.per_mille(swarm.split_per_mille) {
-            let at = rng.between(1, chunk.bytes.len() as u64 - 1) as usize;
-            let rest = Chunk {
-                bytes: chunk.bytes.split_off(at),
+        let size = chunk.bytes.len();
+        let mut part_size = match rng.per_mille(swarm.split_per_mille) {
+            true => rng.between(1, size as u64 - 1) as usize,
+            false => size,
+        };
+        while !chunk.bytes.is_empty() {
+            if link_span > Nanos(0) {
+                part_size = part_size.min(PACKET_SIZE);
+            }
+            let part = Chunk {
+                bytes: chunk.bytes.split_to(part_size),
                 ..chunk
             };
-            for part in [chunk, rest] {
-                queue.push_back(Queued {
-                    sent_at: now,
-                    due,
-                    packet: Packet::Bytes(part),
-                    is_droppable: false,
-                    is_held: false,
-                });
-            }
-        } else {
             queue.push_back(Queued {
                 sent_at: now,
-                due,
-                packet: Packet::Bytes(chunk),
-                is_droppable: has_faults,
+                due: Nanos(due.0 - link_span.0 * chunk.bytes.len() as u64),
+                packet: Packet::Bytes(part),
+                is_droppable: has_faults && part_size == size,
                 is_held: false,
             });
+            part_size = chunk.bytes.len();
         }
         let can_overtake = queue.iter().rev().take(2).all(|queued| queued.is_droppable);
         if queue.len() > 1 && can_overtake && rng.per_mille(swarm.reorder_per_mille) {

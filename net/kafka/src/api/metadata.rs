@@ -102,7 +102,7 @@ async fn view_after_elections(
             && !lacks_quorum(&view.status, id, log)
             && is_asked(log)
     };
-    while began_at.elapsed() < ELECTION_WAIT
+    while began_at.elapsed() < cluster.client().with_distance(ELECTION_WAIT)
         && (cluster.topology().logs.iter()).any(|(id, log)| is_electing(&view, *id, log))
     {
         view = cluster.view_from(port).await;

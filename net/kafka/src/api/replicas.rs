@@ -23,7 +23,6 @@ use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::topology::{Log, Topology};
 use ringwood_net::client::admin::{Change, Check};
 use ringwood_net::client::{CatalogError, Client};
-use tokio::time::timeout;
 
 use crate::CATALOG_TIMEOUT;
 use crate::cluster::Cluster;
@@ -241,7 +240,7 @@ pub(crate) async fn list_reassignments(
     if let Err(code) = user.check_status(Operation::Describe) {
         return ListPartitionReassignmentsResponse::default().with_error_code(code.code());
     }
-    let _ = timeout(CATALOG_TIMEOUT, cluster.catch_up()).await;
+    cluster.within(CATALOG_TIMEOUT, cluster.catch_up()).await;
     let describe = |index, _, log: &Log| {
         // The voters change once the new holders have created their replicas.
         let has_new_voters = log.settled.epoch < log.epoch;

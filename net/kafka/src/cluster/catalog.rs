@@ -4,7 +4,6 @@ use ringwood_core::id::NodeId;
 use ringwood_core::limits::VOTER_COUNT_MAX;
 use ringwood_net::client::admin::{Change, Check};
 use ringwood_net::client::{CatalogError, Client};
-use tokio::time::timeout;
 
 use super::Cluster;
 use super::survey::broker_id;
@@ -50,11 +49,8 @@ impl Cluster {
     /// Whether this node's topology reaches a revision in time.
     pub(crate) async fn await_topology(&self, revision: u64) -> bool {
         let mut updates = self.watch_topology();
-        let reached = timeout(
-            CATALOG_TIMEOUT,
-            updates.wait_for(|it| it.revision >= revision),
-        );
-        matches!(reached.await, Ok(Ok(_)))
+        let reached = updates.wait_for(|it| it.revision >= revision);
+        matches!(self.within(CATALOG_TIMEOUT, reached).await, Some(Ok(_)))
     }
 
     /// Waits until this listener has every committed change, so that a new one can be derived from its state.

@@ -89,9 +89,9 @@ impl Follower {
                 this.update(id, |it| it.checked_at = Some(Instant::now()));
                 this.on_end(id, end);
             }
-            let began_at = Instant::now();
+            let (began_at, lag_max) = (Instant::now(), this.client.with_distance(LAG_MAX));
             while let Some(read) = local.take().filter(|_| request.from <= end) {
-                match timeout(request.wait + LAG_MAX, read).await {
+                match timeout(request.wait + lag_max, read).await {
                     Ok(Ok(page)) if page.bounds.end >= end => {
                         this.on_end(id, page.bounds.end);
                         let size = page.reply_size() as u64;
@@ -99,7 +99,7 @@ impl Follower {
                         return Ok(page);
                     }
                     Ok(Ok(_) | Err(FetchError::BeyondEnd { .. }))
-                        if began_at.elapsed() < LAG_MAX =>
+                        if began_at.elapsed() < lag_max =>
                     {
                         sleep(RETRY_PAUSE).await;
                         local = Some(partition.read_replica(request));

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use ringwood_core::topology::KAFKA_GROUPS_LOG;
 use ringwood_net::client::ReplicaState;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::Cluster;
 use crate::topic::names::partition_of;
@@ -18,7 +18,7 @@ impl Cluster {
     /// A busy node can miss a survey, so this takes two of them, and a failed read of the catalog in between.
     pub(crate) async fn lacks_majority(&self) -> bool {
         self.survey.recent_status().await.is_minority
-            && timeout(2 * CATALOG_TIMEOUT, self.client.refresh()).await != Ok(Ok(()))
+            && (self.within(2 * CATALOG_TIMEOUT, self.client.refresh())).await != Some(Ok(()))
             && self.survey.recent_status().await.is_minority
     }
 

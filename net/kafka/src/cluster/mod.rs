@@ -15,9 +15,10 @@ pub(crate) mod tails;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ringwood_core::id::{ClusterId, NodeId};
 use ringwood_core::topology::Topology;
@@ -97,6 +98,15 @@ impl Cluster {
     /// It has the node's rights.
     pub(crate) fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// Waits for other nodes. `wait` suits a local network, and grows on far and slow links.
+    pub(crate) async fn within<T>(
+        &self,
+        wait: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        self.client.unless_stalled(wait, pin!(work)).await.ok()
     }
 
     pub(crate) fn survey(&self) -> &Survey {

@@ -9,7 +9,6 @@ use futures_util::StreamExt;
 use ringwood_core::catalog::access::KAFKA_GROUPS_LOG;
 use ringwood_core::id::GroupId;
 use ringwood_core::topology::Log;
-use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::Cluster;
@@ -73,11 +72,8 @@ impl Cluster {
     pub(crate) async fn log_of_group(&self, group: GroupId) -> Option<Arc<Log>> {
         if self.topology().next_group <= group {
             let mut updates = self.watch_topology();
-            let _ = timeout(
-                CATALOG_TIMEOUT,
-                updates.wait_for(|it| it.next_group > group),
-            )
-            .await;
+            let known = updates.wait_for(|it| it.next_group > group);
+            Box::pin(self.within(CATALOG_TIMEOUT, known)).await;
         }
         self.topology().logs.get(&group).cloned()
     }
@@ -173,8 +169,8 @@ impl Cluster {
             .get()
             .is_none_or(|at| at.elapsed() > 5 * CATALOG_TIMEOUT)
         {
-            let refreshed = timeout(CATALOG_TIMEOUT, self.client.refresh()).await;
-            failed_at.set((refreshed != Ok(Ok(()))).then(Instant::now));
+            let refreshed = Box::pin(self.within(CATALOG_TIMEOUT, self.client.refresh())).await;
+            failed_at.set((refreshed != Some(Ok(()))).then(Instant::now));
         }
     }
 }

@@ -3,12 +3,13 @@
 //! Each listener publishes the address of each port as the holder of a lease. Leaders and leases are read in the
 //! background, on demand, so that a node that does not answer delays no request for long.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::BrokerId;
+use ringwood_core::catalog::Health;
 use ringwood_core::catalog::access::KAFKA_LEASE_PREFIX;
 use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::topology::{Log, Topology, topic_of};
@@ -104,7 +105,7 @@ impl<T> Shared<T> {
 /// What the nodes have reported. Logs are found by id, because a name may have passed to a new log since.
 #[derive(Default)]
 pub(crate) struct Status {
-    up: BTreeSet<NodeId>,
+    health: Health,
     /// The nodes that keep failing to answer this one, although others hear them: since when, and for how long.
     hidden: BTreeMap<NodeId, (Instant, Duration)>,
     /// This node cannot speak for the cluster.
@@ -114,12 +115,12 @@ pub(crate) struct Status {
 
 impl Status {
     pub(super) fn has_majority(&self, nodes: &[NodeId]) -> bool {
-        2 * nodes.iter().filter(|it| self.up.contains(it)).count() > nodes.len()
+        2 * nodes.iter().filter(|it| is_up(self, **it)).count() > nodes.len()
     }
 
     fn may_be_up(&self, node: NodeId) -> bool {
         self.is_minority
-            || self.up.is_empty()
+            || self.health.obstacles.is_empty()
             || is_up(self, node)
             || self.hidden.contains_key(&node)
     }
@@ -152,7 +153,7 @@ impl Status {
     /// Whether a node that this one cannot reach is likely to reach the log's leader.
     pub(crate) fn defers_to(&self, node: NodeId, log: &Log) -> bool {
         self.hidden.contains_key(&node)
-            || self.is_minority && !self.up.contains(&node) && !self.has_majority(&log.voters)
+            || self.is_minority && !is_up(self, node) && !self.has_majority(&log.voters)
     }
 }
 
@@ -353,7 +354,7 @@ pub(crate) fn broker_id(node: NodeId) -> BrokerId {
 }
 
 pub(crate) fn is_up(status: &Status, id: NodeId) -> bool {
-    status.up.contains(&id)
+    status.health.is_up(id)
 }
 
 /// A replica that has not reported yet belongs to a new log, and counts as in sync. One that is being
@@ -371,13 +372,8 @@ pub(crate) fn is_in_sync(status: &Status, id: GroupId, log: &Log, node: NodeId) 
 
 /// Whether the log has no leader, and too few usable voters to elect one.
 pub(crate) fn lacks_quorum(status: &Status, id: GroupId, log: &Log) -> bool {
-    let Some(state) = status.logs.get(&id).filter(|it| it.leader.is_none()) else {
-        return false;
-    };
-    let can_vote = |node: &&NodeId| {
-        is_up(status, **node) && state.replicas.get(node) != Some(&ReplicaState::Unsure)
-    };
-    2 * log.voters.iter().filter(can_vote).count() <= log.voters.len()
+    let is_leaderless = status.logs.get(&id).is_some_and(|it| it.leader.is_none());
+    is_leaderless && status.health.tolerance(id, &log.voters).is_none()
 }
 
 impl Cluster {
@@ -414,13 +410,12 @@ impl Cluster {
             let began_at = Instant::now();
             let (found, mut status) = (self.client.cluster_status().await, Status::default());
             status.logs = found.logs.into_values().map(|it| (it.id, it)).collect();
-            for it in &found.nodes {
-                if it.fault.is_none() {
-                    status.up.insert(it.id);
-                } else if it.is_heard && previous.as_ref().is_none_or(|old| !is_up(old, it.id)) {
-                    let old = previous.as_ref().and_then(|old| old.hidden.get(&it.id));
+            status.health = found.health;
+            for &node in status.health.down.intersection(&status.health.gossiping) {
+                if previous.as_ref().is_none_or(|old| !is_up(old, node)) {
+                    let old = previous.as_ref().and_then(|old| old.hidden.get(&node));
                     let since = old.map_or(began_at, |it| it.0);
-                    status.hidden.insert(it.id, (since, since.elapsed()));
+                    status.hidden.insert(node, (since, since.elapsed()));
                 }
             }
             // A node that does not answer itself in time is only busy.
@@ -431,8 +426,8 @@ impl Cluster {
         // Without a catalog quorum, the last known leases stay in use.
         let leases = async |previous: Option<_>| {
             let leases = self.client.leases_with_prefix(KAFKA_LEASE_PREFIX);
-            match timeout(CATALOG_TIMEOUT, leases).await {
-                Ok(Ok(leases)) => Rc::new(Leases::new(leases)),
+            match self.within(CATALOG_TIMEOUT, leases).await {
+                Some(Ok(leases)) => Rc::new(Leases::new(leases)),
                 _ => previous.unwrap_or_default(),
             }
         };

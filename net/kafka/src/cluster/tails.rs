@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,6 @@ use ringwood_core::id::GroupId;
 use ringwood_net::client::{Client, Ends, FetchError, Page, ReadRequest};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::time::timeout;
 
 use super::follower::Follower;
 use super::partition::{Partition, request};
@@ -231,8 +231,9 @@ impl Tails {
             source.isolation,
         );
         loop {
-            let read = timeout(POLL_TIMEOUT, self.next_page(&log, source, from, end));
-            let read = read.await.ok().flatten();
+            let read = pin!(self.next_page(&log, source, from, end));
+            let read = self.client.unless_stalled(POLL_TIMEOUT, read).await;
+            let read = read.ok().flatten();
             let (read, has_news) = read.filter(|_| partition.is_current()).unzip();
             let mut by_log = self.by_log.borrow_mut();
             let tail = by_log.get_mut(&source).expect("only this task removes it");

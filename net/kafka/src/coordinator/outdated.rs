@@ -16,7 +16,6 @@ use futures_util::future::join_all;
 use ringwood_core::id::GroupId;
 use ringwood_core::topology::{Log, RestorePoint, Topology};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use super::Coordinator;
 use super::classic::membership::{Membership, State};
@@ -189,8 +188,11 @@ impl Coordinator {
             let log = topology.logs.get(&it.log)?;
             let cut = cut_below(log, 0, it.offset)?;
             Some(async move {
-                let end = timeout(END_TIMEOUT, client.end_offset(&log.name)).await;
-                if matches!(end, Ok(Ok(end)) if end.cast_signed() < it.offset) {
+                let end = (self
+                    .cluster
+                    .within(END_TIMEOUT, client.end_offset(&log.name)))
+                .await;
+                if matches!(end, Some(Ok(end)) if end.cast_signed() < it.offset) {
                     it.offset = cut;
                     (self.counters.outdated_commits).fetch_add(1, Ordering::Relaxed);
                 }

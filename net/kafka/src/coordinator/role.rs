@@ -233,7 +233,7 @@ impl Coordinator {
         // Otherwise the offsets of a new topic would look like those of a deleted one.
         client.refresh().await.ok()?;
         let began = Instant::now();
-        while self.read_clocks().is_none() && began.elapsed() < CLOCKS_WAIT {
+        while self.read_clocks().is_none() && began.elapsed() < client.with_distance(CLOCKS_WAIT) {
             sleep(CLOCKS_PAUSE).await;
         }
         groups.usage.limit = self.options.group_memory;
@@ -424,7 +424,8 @@ impl Coordinator {
         id: &str,
         mut request: impl FnMut(&mut Groups) -> Result<T, Code>,
     ) -> Result<T, Code> {
-        let deadline = tokio::time::Instant::now() + TRANSACTION_WAIT;
+        let deadline =
+            tokio::time::Instant::now() + self.cluster.client().with_distance(TRANSACTION_WAIT);
         loop {
             self.await_groups().await?;
             let result = request(&mut self.groups.borrow_mut());

@@ -106,7 +106,8 @@ impl Compacted {
         &self,
         work: impl Future<Output = Outcome<T>>,
     ) -> Result<T, FetchError> {
-        let limited = tokio::time::timeout(2 * self.client.shared().calls.timeout, work);
+        let wait = 2 * self.client.shared().calls.timeout;
+        let limited = self.client.unless_stalled(wait, Box::pin(work));
         let result = limited.await.map_err(|_| FetchError::TimedOut)?;
         result.map_err(|error| match error {
             Error::Request(Cause::Fetch(error)) => error,

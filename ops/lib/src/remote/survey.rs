@@ -18,6 +18,8 @@ mod text;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
+use ringwood_core::catalog::Health;
+use ringwood_core::fitness;
 use ringwood_core::frame::client::Status;
 use ringwood_net::client::ReplicaState;
 use ringwood_net::client::admin::{MemberState, Operation};
@@ -52,6 +54,8 @@ pub struct Survey {
     pub logs: Vec<Log>,
     #[serde(skip)]
     pub operation: Option<Operation>,
+    #[serde(skip)]
+    health: Health,
 }
 
 #[derive(Debug, Serialize)]
@@ -79,9 +83,6 @@ pub struct Node {
     /// Free space on the file system of its data directory.
     pub disk_available_bytes: Option<Wide>,
     pub(crate) disk_size_bytes: Option<Wide>,
-    /// Peers to which it has no working link.
-    #[serde(skip)]
-    disconnected: Vec<String>,
     /// Why it is not reachable.
     pub error: Option<String>,
     pub timeout_us: Option<u64>,
@@ -226,7 +227,10 @@ impl Survey {
     /// `logs` holds group ids and names in display order.
     pub fn new(cluster: Cluster, logs: &[(u32, String)], answers: &[Answer]) -> Self {
         let (nodes, logs) = merge::merge(logs, answers);
+        let mut health = Health::default();
+        (answers.iter().flat_map(|it| &it.status)).for_each(|it| health.observe_status(it));
         let mut survey = Self {
+            health,
             schema: "ringwood.status/v1",
             healthy: false,
             reasons: Vec::new(),
@@ -271,10 +275,7 @@ impl Survey {
         {
             if let Some(error) = &node.error {
                 reasons.push(format!("{} is unreachable: {error}", node.name));
-            } else if let Some(reason) = node.unfit.get("hold").filter(|it| *it != "node_down")
-                && node.unfit.contains_key("commit")
-            {
-                // A passing obstacle prevents only one of these. Whether it is down, this survey knows better.
+            } else if let Some(reason) = fitness::lasting(&node.unfit) {
                 let name = &node.name;
                 reasons.push(format!("{name} does not count toward a majority: {reason}"));
             }

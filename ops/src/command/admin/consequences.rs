@@ -98,7 +98,7 @@ impl Amount {
 }
 
 async fn grace(client: &Client) -> Option<(String, u64)> {
-    let overview = tokio::time::timeout(LOOKUP_TIMEOUT, client.overview()).await;
+    let overview = (client.unless_silent(LOOKUP_TIMEOUT, client.overview())).await;
     Capacity::archive_waiting(&overview.ok()?.ok()?)
 }
 
@@ -232,7 +232,7 @@ pub(super) async fn add(client: &Client, change: &Change, plan: &mut Plan) {
             }
         }
     };
-    let _ = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
+    let _ = client.unless_silent(LOOKUP_TIMEOUT, lookup).await;
     let (count, size) = (lost.records, lost.bytes_text(client).await);
     if unknown_count < names.len() {
         plan.steps.push(match limits {

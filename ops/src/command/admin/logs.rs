@@ -371,7 +371,7 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
 /// The oldest is the first. `None` if the leader does not tell, as to a user who may not read the log.
 async fn open_transactions(client: &Client, log: &Log) -> Option<Vec<OpenTransaction>> {
     let id = log.leader.as_ref().and(client.log_id(&log.name))?;
-    let ends = tokio::time::timeout(TRANSACTIONS_TIMEOUT, client.recent_ends(id)).await;
+    let ends = (client.unless_silent(TRANSACTIONS_TIMEOUT, client.recent_ends(id))).await;
     Some(ends.ok()?.ok()?.open.unwrap_or_default())
 }
 

@@ -13,7 +13,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The backup is complete, so a failure is only a warning.
 pub(super) async fn record(client: &Client, cut_ms: u64) {
-    let cause = match timeout(TIMEOUT, replace(client, &(cut_ms / 1000).to_string())).await {
+    let cut = (cut_ms / 1000).to_string();
+    let cause = match timeout(client.with_distance(TIMEOUT), replace(client, &cut)).await {
         Ok(Ok(())) => return,
         Ok(Err(error)) => error.to_string(),
         Err(_) => "the catalog does not answer".into(),

@@ -400,7 +400,8 @@ impl Response<'_> {
         let ask = |at: &usize| (*at, client.recent_ends(partitions[*at].group));
         let mut deadline = None;
         for (at, ends) in Vec::from_iter(positions.iter().filter(lacks_ends).map(ask)) {
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + ENDS_TIMEOUT);
+            let wait = client.with_distance(ENDS_TIMEOUT);
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + wait);
             if let Ok(Ok(ends)) = timeout_at(deadline, ends).await {
                 partitions[at].set_offsets(Offsets::of_ends(&ends));
             }

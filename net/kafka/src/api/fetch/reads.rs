@@ -7,14 +7,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use futures_util::TryFutureExt;
 use futures_util::future::Either;
+use futures_util::{FutureExt, TryFutureExt};
 use ringwood_core::bugs::{self, Bug};
 use ringwood_core::client::{Fragments, Part};
 use ringwood_core::limits::FETCH_SIZE_MAX;
 use ringwood_core::line::Claim;
 use ringwood_net::client::{Ends, FetchError, Page};
-use tokio::time::{Instant, timeout_at};
+use tokio::task::unconstrained;
 
 use super::entry::Lag;
 use super::remainders::has_room;
@@ -196,6 +196,8 @@ impl Response<'_> {
     async fn read_round(&mut self, positions: &[usize], share: Option<usize>) -> Vec<usize> {
         let (cluster, mut positions) = (self.cluster, positions.iter().copied().peekable());
         let (mut reads, mut again) = (VecDeque::new(), Vec::new());
+        // Once a read has run out of time, so have those that were in flight with it.
+        let mut stall_count = 0;
         loop {
             while reads.len() < PARALLEL_COUNT_MAX
                 && let Some(&at) = positions.peek()
@@ -219,16 +221,23 @@ impl Response<'_> {
                         Either::Right(Box::pin(read).map_ok(Either::Right))
                     }
                 };
-                reads.push_back((at, plan, read, Instant::now() + READ_TIMEOUT));
+                reads.push_back((at, plan, read, stall_count));
                 self.coming_size += plan.memory_size;
             }
             self.charge();
-            let Some((at, plan, read, deadline)) = reads.pop_front() else {
+            let Some((at, plan, read, stalls_before)) = reads.pop_front() else {
                 return again;
             };
             // A slow read is no error. If the leader is gone, the response will lack the partition's ends.
             let read = async {
-                (timeout_at(deadline, read).await).unwrap_or(Err(FetchError::Unavailable))
+                let read = if stalls_before < stall_count {
+                    unconstrained(read).now_or_never()
+                } else {
+                    let read = cluster.within(READ_TIMEOUT, read).await;
+                    stall_count += u32::from(read.is_none());
+                    read
+                };
+                read.unwrap_or(Err(FetchError::Unavailable))
             };
             let result = self.complete(at, read).await;
             self.coming_size -= plan.memory_size;

@@ -47,7 +47,10 @@ fn no_listener_sends_clients_to_a_half_broken_node() {
                 .and_then(|it| ReplicaState::from_code(it as u8));
             state.replicas.extend(role.map(|it| (node, it)));
             state.leader = state.leader.or((found == 'L').then_some(node));
-            status.up.extend(role.map(|_| node));
+            match role {
+                Some(_) => status.health.observe(node, &[]),
+                None => status.health.down.extend([node]),
+            }
             let hidden = (node, (Instant::now(), BROKEN_LINK_AFTER));
             status.hidden.extend((found == 'h').then_some(hidden));
             (leases.addresses.entry(DEFAULT.into()).or_default()).insert(node, port.advertised());

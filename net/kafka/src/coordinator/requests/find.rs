@@ -7,7 +7,6 @@ use kafka_protocol::messages::FindCoordinatorResponse;
 use kafka_protocol::messages::find_coordinator_response::Coordinator as Found;
 use ringwood_core::topology::{KAFKA_GROUPS_LOG, Level};
 use ringwood_net::client::admin::LogOptions;
-use tokio::time::timeout;
 
 use crate::CATALOG_TIMEOUT;
 use crate::cluster::survey::{NO_BROKER, View, broker_id};
@@ -27,17 +26,17 @@ impl Coordinator {
         if follows_leader && self.cluster.client().log_id(KAFKA_GROUPS_LOG).is_none() {
             let create =
                 (self.cluster.client()).create_logs([KAFKA_GROUPS_LOG], LogOptions::default());
-            let _ = timeout(CATALOG_TIMEOUT, create).await;
+            self.cluster.within(CATALOG_TIMEOUT, create).await;
             self.cluster.refresh().await;
         }
-        let start = Instant::now();
+        let deadline = Instant::now() + self.cluster.client().with_distance(SUCCESSOR_WAIT);
         loop {
             let view = self.cluster.view_from(port).await;
             let log = self.cluster.client().log_id(KAFKA_GROUPS_LOG);
             let leader = log.and_then(|it| view.status.logs.get(&it)?.leader);
             let stays = |it| leader == view.coordinator || !view.brokers.contains_key(&it);
             let is_settled = !follows_leader || leader.is_some_and(stays);
-            if is_settled && view.coordinator().is_some() || start.elapsed() > SUCCESSOR_WAIT {
+            if is_settled && view.coordinator().is_some() || Instant::now() > deadline {
                 return view;
             }
         }

@@ -9,7 +9,6 @@ use ringwood_core::id::GroupId;
 use ringwood_core::log::block::batch::{Batch, TRANSACTIONAL};
 use ringwood_core::topology::Level;
 use serde_json::Value;
-use tokio::time::timeout;
 
 use crate::coordinator::calls::{Call, decode_answer};
 use crate::security::access::{Kind, Operation, User};
@@ -73,7 +72,12 @@ impl Enlisted {
             return Ok(());
         };
         let call = Call::AddLogs(Sender { id, producer }, logs.clone()).encode();
-        let result = timeout(CALL_TIMEOUT, broker.call_coordinator(call)).await;
+        let call = Box::pin(
+            broker
+                .cluster
+                .within(CALL_TIMEOUT, broker.call_coordinator(call)),
+        );
+        let result = call.await;
         result
             .unwrap_or(Err(Code::RequestTimedOut))
             .map_err(|code| {

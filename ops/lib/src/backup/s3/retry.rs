@@ -30,7 +30,7 @@ pub(in crate::backup) struct Retry {
 
 impl Retry {
     pub(in crate::backup) fn new(timeout: Duration, answer_timeout: Duration) -> Self {
-        let first_limit = Mutex::new((timeout / 3).max(PAUSE_MIN));
+        let first_limit = Mutex::new((timeout / 3).max(answer_timeout / 30).max(PAUSE_MIN));
         Self {
             timeout,
             answer_timeout,

@@ -58,12 +58,6 @@ fn node(answer: &Answer, index: &Index<'_>) -> Node {
         state: None,
         gossip: gossip::NodeGossip::default(),
         unfit: <_>::default(),
-        disconnected: status
-            .iter()
-            .flat_map(|status| &status.peers)
-            .filter(|peer| peer.connected == 0)
-            .map(|peer| index.name_of(peer.node))
-            .collect(),
         error: answer.status.as_ref().err().cloned(),
         timeout_us: status.map(|status| status.timeout_ns / 1000),
         timeout_reason: status.map(|status| {

@@ -92,7 +92,7 @@ pub(super) async fn page(
         return Err((StatusCode::TOO_MANY_REQUESTS, text.into()));
     };
     let client = context.reader.value().await?;
-    let read = timeout(READ_TIMEOUT, read(&client, &selection)).await;
+    let read = (client.unless_stalled(READ_TIMEOUT, Box::pin(read(&client, &selection)))).await;
     if !context.security.await_revocations(&principal).await {
         return Err(unavailable("the node is catching up with the catalog"));
     }
