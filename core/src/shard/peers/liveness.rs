@@ -20,8 +20,12 @@ use crate::shard::common::Samples;
 pub(crate) const ELECTION_MIN: Nanos = Nanos::from_millis(30);
 /// The minimum on an idle node. Three nodes then use 0.9 % of a core instead of 4.4 %.
 const ELECTION_IDLE: Nanos = Nanos::from_millis(800);
-/// A node is idle after this long without a journal write.
+/// A node is idle after this long without load.
 const IDLE_AFTER: Nanos = Nanos::from_millis(2_000);
+/// Journal writes are load if they come more often than this, for [`LOAD_WRITE_COUNT`] writes or more. Lease renewals and
+/// occasional appends are not: a client that waits for a dead leader has it [challenged](Liveness::challenge).
+const LOAD_INTERVAL: Nanos = Nanos::from_millis(100);
+const LOAD_WRITE_COUNT: u64 = 8;
 /// Bounds the outage after a leader fails, whatever was measured.
 pub(crate) const ELECTION_MAX: Nanos = Nanos::from_millis(3_000);
 /// Before anything is measured: 150 to 300 ms, the range of the Raft paper (section 9.3).
@@ -133,8 +137,10 @@ pub(crate) struct Liveness {
     overall: SetTimeouts,
     heartbeat_at: Nanos,
     retune_at: Nanos,
-    /// When this node last wrote to its journal.
+    /// When this node last had load.
     worked_at: Nanos,
+    /// When its recent journal writes would have ended, at one per [`LOAD_INTERVAL`].
+    paced_until: Nanos,
     /// A peer's timeout requires retuning at once.
     is_stale: bool,
     rotate_at: Nanos,
@@ -181,6 +187,7 @@ impl Liveness {
             heartbeat_at: now,
             retune_at: now,
             worked_at: now,
+            paced_until: now,
             is_stale: false,
             rotate_at: now.after(WINDOW),
         }
@@ -354,7 +361,11 @@ impl Liveness {
 
     /// A journal write was submitted.
     pub(crate) fn on_work(&mut self, now: Nanos) {
-        self.worked_at = now;
+        let limit = now.after(Nanos(LOAD_WRITE_COUNT * LOAD_INTERVAL.0));
+        self.paced_until = self.paced_until.max(now).after(LOAD_INTERVAL).min(limit);
+        if self.paced_until == limit {
+            self.worked_at = now;
+        }
     }
 
     pub(crate) fn is_idle(&self, now: Nanos) -> bool {

@@ -251,7 +251,7 @@ fn the_timeout_is_long_only_while_idle() {
     liveness.on_connected(A, true);
     liveness.on_connected(B, true);
     let mut now = Nanos::from_millis(1);
-    liveness.on_work(now);
+    (0..LOAD_WRITE_COUNT).for_each(|_| liveness.on_work(now));
     beat(&mut liveness, &mut now, ELECTION_MIN, 300);
     assert_eq!(liveness.timeouts().election, ELECTION_MIN);
     beat(&mut liveness, &mut now, ELECTION_MIN, 100);
@@ -265,7 +265,7 @@ fn the_timeout_is_long_only_while_idle() {
     // The node becomes busy again.
     now = now.after(Nanos(ELECTION_IDLE.0 / 2));
     beat(&mut liveness, &mut now, ELECTION_IDLE, 1);
-    liveness.on_work(now);
+    (0..LOAD_WRITE_COUNT).for_each(|_| liveness.on_work(now));
     let slowest = Nanos(3 * ELECTION_IDLE.0 / 5);
     beat(&mut liveness, &mut now, ELECTION_MIN, 1);
     assert_eq!(
@@ -276,6 +276,16 @@ fn the_timeout_is_long_only_while_idle() {
     beat(&mut liveness, &mut now, ELECTION_MIN, 100);
     assert_eq!(liveness.timeouts().election, ELECTION_MIN);
     assert_eq!(liveness.reason(), TimeoutReason::Floor);
+}
+
+#[test]
+fn occasional_writes_leave_a_node_idle() {
+    for (per_second, is_idle) in [(1, true), (5, true), (20, false), (1_000, false)] {
+        let mut liveness = Liveness::new(Nanos(0));
+        let times = (1..=10 * per_second).map(|it| Nanos::from_millis(1_000 * it / per_second));
+        times.for_each(|now| liveness.on_work(now));
+        assert_eq!(liveness.is_idle(Nanos::from_millis(10_000)), is_idle);
+    }
 }
 
 #[test]
@@ -301,7 +311,7 @@ fn the_timeout_stays_above_the_heartbeat_interval() {
     assert!(liveness.maybe_retune(now));
     let apart = liveness.timeouts().heartbeat;
     assert_eq!(apart, Nanos(ELECTION_IDLE.0 / 5));
-    liveness.on_work(now);
+    (0..LOAD_WRITE_COUNT).for_each(|_| liveness.on_work(now));
     say(&mut liveness, now.after(RETUNE_INTERVAL));
     assert!(liveness.maybe_retune(now.after(RETUNE_INTERVAL)));
     assert!(liveness.timeouts().election >= Nanos(3 * apart.0));
