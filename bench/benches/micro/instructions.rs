@@ -3,6 +3,7 @@
 //! The program runs itself under Valgrind's callgrind. The shards' time is simulated, so every run counts the
 //! same. The client reads the real clock, so its timers add a little on a slow machine.
 
+use std::path::Path;
 use std::process::Command;
 
 use ringwood_core::id::Nanos;
@@ -47,13 +48,19 @@ const CLIENT_LOADS: [(&str, (u32, usize, usize)); 3] = [
 const TUNABLES: &str =
     "glibc.cpu.x86_rep_movsb_threshold=1000000000:glibc.cpu.x86_rep_stosb_threshold=1000000000";
 
-/// Handles the arguments `instructions`, and `counted LOAD NODE` or `counted-client LOAD` under Valgrind.
+/// Handles the arguments `instructions [BINARY]`, and `counted LOAD NODE` or `counted-client LOAD` under Valgrind.
 /// Returns false for others.
 pub(crate) fn run_if_asked() -> bool {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let number = |at: usize| args[at].parse::<usize>().expect("a number");
     match args.first().map(String::as_str) {
-        Some("instructions") => report(),
+        Some("instructions") => {
+            deny_prctl();
+            match args.get(1).filter(|it| !it.starts_with('-')) {
+                Some(binary) => crate::listener::report(binary),
+                None => report(),
+            }
+        }
         Some("counted") => _ = apply(&LOADS[number(1)], number(2)),
         Some("counted-client") => _ = client::append(CLIENT_LOADS[number(1)].1),
         _ => return false,
@@ -97,7 +104,6 @@ fn deny_prctl() {
 }
 
 fn report() {
-    deny_prctl();
     for (number, load) in LOADS.iter().enumerate() {
         for (role, node) in [("leader", LEADER), ("follower", FOLLOWER)] {
             let args = format!("counted {number} {node}");
@@ -111,23 +117,33 @@ fn report() {
     }
 }
 
+/// Valgrind, which writes its profile to this path.
+pub(crate) fn callgrind(path: &Path) -> Command {
+    let mut command = Command::new("valgrind");
+    command.args(["--quiet", "--tool=callgrind", "--compress-strings=no"]);
+    command.arg(format!("--callgrind-out-file={}", path.display()));
+    command.env("GLIBC_TUNABLES", TUNABLES);
+    command
+}
+
+/// The instructions in a profile.
+pub(crate) fn total(profile: &str) -> f64 {
+    let total = profile.lines().find_map(|it| it.strip_prefix("totals: "));
+    total.and_then(|it| it.parse().ok()).expect("a total")
+}
+
 /// Runs the program under Valgrind, and prints the cost of each of its `count` appends.
 fn profile((number, name): (usize, &str), role: &str, args: &str, count: usize, allocations: f64) {
     let program = std::env::current_exe().expect("the program has a path");
     let path = program.with_extension(format!("{role}-{number}.callgrind"));
-    let status = Command::new("valgrind")
-        .args(["--quiet", "--tool=callgrind", "--compress-strings=no"])
+    let status = callgrind(&path)
         .arg("--toggle-collect=*counted_turn")
-        .arg(format!("--callgrind-out-file={}", path.display()))
         .arg(&program)
         .args(args.split(' '))
-        .env("GLIBC_TUNABLES", TUNABLES)
         .status();
     assert!(status.expect("valgrind must be installed").success());
     let profile = std::fs::read_to_string(&path).expect("callgrind writes a profile");
-    let total = profile.lines().find_map(|it| it.strip_prefix("totals: "));
-    let total: f64 = total.and_then(|it| it.parse().ok()).expect("a total");
-    let (instructions, path) = (total / count as f64, path.display());
+    let (instructions, path) = (total(&profile) / count as f64, path.display());
     println!(
         "{name}, {role}: {instructions:.0} instructions and {allocations:.2} allocations per append; {path}"
     );

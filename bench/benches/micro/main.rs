@@ -2,7 +2,8 @@
 //! figures come from `ringwood bench`.
 //!
 //! `cargo bench -p ringwood-bench` measures. With `-- --test`, it only runs each benchmark once.
-//! `cargo bench -p ringwood-bench --bench micro -- instructions` counts instructions and allocations.
+//! `cargo bench -p ringwood-bench --bench micro -- instructions` counts instructions and allocations. With the
+//! path of a binary after that, it counts those of the Kafka listener.
 
 mod block;
 mod client;
@@ -12,6 +13,7 @@ mod frame;
 mod generator;
 mod instructions;
 mod journal;
+mod listener;
 mod quorum;
 mod turn;
 

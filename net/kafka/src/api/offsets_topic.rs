@@ -224,7 +224,7 @@ async fn read_visible(
     let (partition, mut at) = (Partition::new(cluster.client(), LOG, log), from / STRIDE);
     let page = loop {
         let read = partition.read(request(at, READ_SIZE, Isolation::None));
-        match cluster.unless_leaderless(LOG, read).await {
+        match cluster.unless_leaderless(LOG, Box::pin(read)).await {
             Some(Err(FetchError::Trimmed { first_offset })) => at = first_offset,
             page => break page.unwrap_or(Err(FetchError::TimedOut)).map_err(code_of)?,
         }

@@ -79,6 +79,10 @@ impl Pool {
         own.min(self.limit.saturating_sub(usage.total))
     }
 
+    pub(crate) fn is_half_free(&self, owner: &Owner) -> bool {
+        self.free(owner) >= self.owner_limit / 2 && lock(&self.usage).total <= self.limit / 2
+    }
+
     /// Waits until something is free.
     pub(crate) async fn admit(&self, owner: &Owner) {
         // Each waiter holds a clone. Those that a release has woken go first.

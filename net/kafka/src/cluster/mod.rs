@@ -15,11 +15,11 @@ pub(crate) mod tails;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
-use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use ringwood_core::id::{ClusterId, NodeId};
 use ringwood_core::topology::Topology;
 use ringwood_net::Node;
@@ -101,12 +101,12 @@ impl Cluster {
     }
 
     /// Waits for other nodes. `wait` suits a local network, and grows on far and slow links.
-    pub(crate) async fn within<T>(
+    pub(crate) fn within<F: Future>(
         &self,
         wait: Duration,
-        work: impl Future<Output = T>,
-    ) -> Option<T> {
-        self.client.unless_stalled(wait, pin!(work)).await.ok()
+        work: F,
+    ) -> impl Future<Output = Option<F::Output>> {
+        (self.client.unless_stalled(wait, Box::pin(work))).map(Result::ok)
     }
 
     pub(crate) fn survey(&self) -> &Survey {

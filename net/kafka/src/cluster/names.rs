@@ -1,6 +1,7 @@
 //! Maps topics to logs. A topic's id contains the id of its first partition's log, so a topic that is
 //! deleted and created again gets a new one.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -73,7 +74,7 @@ impl Cluster {
         if self.topology().next_group <= group {
             let mut updates = self.watch_topology();
             let known = updates.wait_for(|it| it.next_group > group);
-            Box::pin(self.within(CATALOG_TIMEOUT, known)).await;
+            self.within(CATALOG_TIMEOUT, known).await;
         }
         self.topology().logs.get(&group).cloned()
     }
@@ -133,7 +134,9 @@ impl Cluster {
         let run = async |index, value| {
             allowed?;
             let log = log_name(topic, index);
-            let result = self.unless_leaderless(&log, operation(&log, value)).await;
+            let result = self
+                .unless_leaderless(&log, pin!(operation(&log, value)))
+                .await;
             result.unwrap_or(Err(Code::NotLeaderOrFollower))
         };
         let all = futures_util::stream::iter(partitions).map(|(index, value)| {
@@ -169,7 +172,7 @@ impl Cluster {
             .get()
             .is_none_or(|at| at.elapsed() > 5 * CATALOG_TIMEOUT)
         {
-            let refreshed = Box::pin(self.within(CATALOG_TIMEOUT, self.client.refresh())).await;
+            let refreshed = self.within(CATALOG_TIMEOUT, self.client.refresh()).await;
             failed_at.set((refreshed != Some(Ok(()))).then(Instant::now));
         }
     }

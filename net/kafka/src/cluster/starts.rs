@@ -30,7 +30,7 @@ impl Cluster {
             return start;
         }
         let limit = cached.map_or(FIRST_START_TIMEOUT, |_| START_TIMEOUT);
-        let start = timeout(limit, partition.recent_start(end))
+        let start = timeout(limit, Box::pin(partition.recent_start(end)))
             .await
             .ok()
             .and_then(Result::ok);

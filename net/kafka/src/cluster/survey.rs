@@ -481,12 +481,12 @@ impl Cluster {
     pub(crate) async fn unless_leaderless<T>(
         &self,
         log: &str,
-        request: impl Future<Output = T>,
+        request: impl Future<Output = T> + Unpin,
     ) -> Option<T> {
         let leaderless = async {
             while !self.is_leaderless(log) {
                 sleep(QUORUM_CHECK_INTERVAL).await;
-                self.survey.status.get(STATUS_WAIT).await;
+                Box::pin(self.survey.status.get(STATUS_WAIT)).await;
             }
         };
         tokio::select! {

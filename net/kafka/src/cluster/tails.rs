@@ -28,10 +28,13 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(1_250);
 /// A partition's position in its request, and the new records. `None` if the poll has ended without them.
 pub(crate) type Arrival = (usize, Option<Rc<Page>>);
 
-/// Collects the numbers of a fetch session's parked partitions that have news. It holds no records.
+/// Collects the numbers of a fetch session's parked partitions that have news. It holds their records only while a
+/// request waits.
 #[derive(Default)]
 pub(crate) struct Alarm {
     numbers: RefCell<Vec<usize>>,
+    /// By the log, and the offset at which its poll has waited.
+    pages: RefCell<Option<BTreeMap<(Source, u64), Rc<Page>>>>,
     rung: Notify,
 }
 
@@ -39,6 +42,15 @@ impl Alarm {
     pub(crate) fn ring(&self, number: usize) {
         self.numbers.borrow_mut().push(number);
         self.rung.notify_one();
+    }
+
+    /// Starts or stops keeping pages.
+    pub(crate) fn set_waiting(&self, is_waiting: bool) {
+        self.pages.replace(is_waiting.then(BTreeMap::new));
+    }
+
+    pub(crate) fn take_page(&self, source: Source, from: u64) -> Option<Rc<Page>> {
+        self.pages.borrow_mut().as_mut()?.remove(&(source, from))
     }
 
     pub(crate) fn has_rung(&self) -> bool {
@@ -186,7 +198,7 @@ impl Tails {
         true
     }
 
-    /// Like [`subscribe`](Self::subscribe), but it only rings an alarm.
+    /// Like [`subscribe`](Self::subscribe), but it rings an alarm, and lasts beyond the request.
     pub(crate) fn park(&self, source: Source, next: u64, alarm: &Rc<Alarm>, number: usize) -> bool {
         let mut by_log = self.by_log.borrow_mut();
         let tail = by_log.get_mut(&source).filter(|it| it.from <= next);
@@ -214,7 +226,7 @@ impl Tails {
             }
             let stable = request(from, POLL_SIZE, source.isolation);
             page = match from == end && page.bounds.stable_end == page.bounds.end {
-                true => self.client.isolate(page, stable).await.ok()?,
+                true => Box::pin(self.client.isolate(page, stable)).await.ok()?,
                 false => self.read(log, source, stable).await.ok()?,
             };
         }
@@ -248,7 +260,14 @@ impl Tails {
                     let _ = waiter.send((position, read.clone()));
                 }
                 for (alarm, number) in tail.parked.drain(..) {
-                    alarm.upgrade().inspect(|it| it.ring(number));
+                    let Some(alarm) = alarm.upgrade() else {
+                        continue;
+                    };
+                    if let Some((pages, page)) = alarm.pages.borrow_mut().as_mut().zip(read.clone())
+                    {
+                        pages.insert((source, from), page);
+                    }
+                    alarm.ring(number);
                 }
             }
             let Some(read) = read.filter(|_| is_wanted) else {

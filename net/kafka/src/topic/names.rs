@@ -19,7 +19,7 @@ pub fn log_name(topic: &str, partition: i32) -> String {
     if partition < 0 || topic.len() > TOPIC_SIZE_MAX {
         String::new()
     } else {
-        format!("{topic}-{partition}")
+        [topic, "-", itoa::Buffer::new().format(partition)].concat()
     }
 }
 

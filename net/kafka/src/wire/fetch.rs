@@ -16,6 +16,8 @@ const CURRENT_LEADER_TAG: u8 = 1;
 const NODE_ENDPOINTS_TAG: u8 = 0;
 /// The first version with that tag.
 const ENDPOINTS: i16 = 16;
+/// About the size of a partition without records.
+const PARTITION_SIZE: usize = 48;
 
 /// `records` has an element for each partition, in order. Of the tagged fields, it encodes the diverging
 /// epoch, the current leader and the endpoints.
@@ -26,7 +28,7 @@ pub(crate) fn encode(
 ) -> Option<Slices> {
     header.error.note(response);
     let (version, mut records) = (header.version, records.into_iter());
-    let mut out = Slices::from(frame(header, 0, |_| Some(()))?);
+    let mut out = Slices::from(frame(header, PARTITION_SIZE * records.len(), |_| Some(()))?);
     out.copied.put_i32(response.throttle_time_ms);
     if version >= 7 {
         out.copied.put_i16(response.error_code);
@@ -91,8 +93,19 @@ fn put_partition(
         fields.put_i32(it.preferred_read_replica.0);
     }
     put_length(fields, version, records.len());
-    out.append(records);
-    if version >= FLEXIBLE {
+    if !records.is_empty() {
+        out.append(records);
+    }
+    let (cut, leader) = (&it.diverging_epoch, &it.current_leader);
+    if (
+        cut.epoch,
+        cut.end_offset,
+        leader.leader_id.0,
+        leader.leader_epoch,
+    ) == (-1, -1, -1, -1)
+    {
+        put_no_tags(&mut out.copied, version);
+    } else if version >= FLEXIBLE {
         let (count_at, fields) = (out.copied.len(), &mut out.copied);
         fields.push(0);
         fields[count_at] = put_tag(fields, version, DIVERGING_EPOCH_TAG, &it.diverging_epoch)?

@@ -80,6 +80,15 @@ pub(crate) fn encode(header: &request::Header, response: impl outcome::Response)
     })
 }
 
+/// The same without measuring the response first, which costs as much as encoding it.
+pub(crate) fn encode_small(
+    header: &request::Header,
+    response: impl outcome::Response,
+) -> Option<Frame> {
+    header.error.note(&response);
+    frame(header, 112, |out| response.encode(out, header.version).ok())
+}
+
 /// `size` is the expected size of the body.
 pub(crate) fn frame(
     header: &request::Header,

@@ -215,7 +215,7 @@ pub(crate) struct Fetch {
 }
 
 /// Where a fetch reads a partition. An epoch is -1 if the client does not know it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     /// The leader epoch that the client takes for current.
     pub(crate) leader_epoch: i32,

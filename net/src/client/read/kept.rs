@@ -91,7 +91,8 @@ impl Client {
             Some(it) => Either::Left((self.bounds_at(id, ReadMode::Linearizable, it.end), it)),
             None => Either::Right(self.read_isolated(id, request)),
         };
-        async move {
+        // Each future that wraps this large one would copy it, and hold it twice.
+        Box::pin(async move {
             let (mut main, mut kept, mut cleaned) = (None, None, None);
             match first {
                 Either::Right(read) => main = Some(read),
@@ -128,7 +129,7 @@ impl Client {
                 logs.reader = request.reader;
                 kept = Some(Box::pin(logs.read_below(first_offset, request)).await?);
             }
-        }
+        })
     }
 
     /// Like [`read_page`](Self::read_page), but a majority confirms that an offset is past the end. A new
@@ -147,7 +148,7 @@ impl Client {
                 Err(FetchError::BeyondEnd { .. }) => request.mode = ReadMode::Linearizable,
                 result => return result,
             }
-            Box::pin(client.read_incomplete(&log, id, request)).await
+            client.read_incomplete(&log, id, request).await
         }
     }
 

@@ -138,11 +138,13 @@ impl Entry {
         if let Replica::Other(node) = self.replica {
             data.preferred_read_replica = broker_id(node);
         }
-        data.with_error_code(error.map_or(0, |it| it.code()))
-            .with_high_watermark(offset(self.offsets.map(|it| it.end)))
-            .with_last_stable_offset(offset(self.offsets.map(|it| it.stable_end)))
-            .with_log_start_offset(offset(self.offsets.and_then(|it| it.first)))
-            .with_aborted_transactions(Some(aborted.collect()))
+        // The protocol crate is not optimised, so each of its setters would copy the whole value.
+        data.error_code = error.map_or(0, |it| it.code());
+        data.high_watermark = offset(self.offsets.map(|it| it.end));
+        data.last_stable_offset = offset(self.offsets.map(|it| it.stable_end));
+        data.log_start_offset = offset(self.offsets.and_then(|it| it.first));
+        data.aborted_transactions = Some(aborted.collect());
+        data
     }
 }
 

@@ -17,6 +17,7 @@ use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::FetchableTopicResponse;
 use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
+use ringwood_net::client::Page;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
@@ -194,7 +195,9 @@ impl<'a> Fetcher<'a> {
                     let mut it = denied.map_or(it, Entry::failed);
                     leaders.extend(it.leader.map(|(node, _)| node));
                     records.push(std::mem::take(&mut it.records));
-                    it.into_data().with_partition_index(*index)
+                    let mut data = it.into_data();
+                    data.partition_index = *index;
+                    data
                 });
                 let (name, id) = topic.fields();
                 FetchableTopicResponse::default()
@@ -234,6 +237,7 @@ impl Response<'_> {
                 ..format
             };
         }
+        self.partitions.reserve(wanted.len());
         for &(index, position) in wanted {
             let partition = match name {
                 Ok(name) => self.entry(log_name(name, index), position, format).await,
@@ -306,7 +310,14 @@ impl Response<'_> {
         let mut unread = Vec::new();
         for &at in &watched {
             let it = &mut self.partitions[at];
-            match tails.offsets(it.source(self.isolation), it.next) {
+            let source = it.source(self.isolation);
+            let page = alarm.and_then(|alarm| alarm.take_page(source, it.next));
+            if let Some(page) = page.filter(|_| !it.is_redirected()) {
+                self.choose_memory();
+                self.add_arrival(at, &page);
+                continue;
+            }
+            match tails.offsets(source, it.next) {
                 Some(offsets) if will_wait => it.set_offsets(offsets),
                 _ => unread.push(at),
             }
@@ -357,12 +368,18 @@ impl Response<'_> {
                     watched.push(at);
                     self.partitions[at].lag = Lag::AtEnd;
                     match read {
-                        Some(read) => self.is_final |= self.add(at, &read),
+                        Some(read) => self.add_arrival(at, &read),
                         None => unread.push(at),
                     }
                 }
             }
         }
+    }
+
+    /// Adds what a poll has read.
+    fn add_arrival(&mut self, at: usize, page: &Page) {
+        self.partitions[at].lag = Lag::AtEnd;
+        self.is_final |= self.add(at, page);
     }
 
     /// Records behind an open transaction end no wait, but they raise the high watermark.

@@ -5,6 +5,7 @@
 //! the room, and are read together. The others take it in their order.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::Either;
@@ -270,7 +271,8 @@ impl Response<'_> {
                 read => read,
             })
         };
-        match cluster.unless_leaderless(&log, read).await {
+        let result = cluster.unless_leaderless(&log, pin!(read)).await;
+        match result {
             _ if !partition.is_current() => Err(FetchError::UnknownLog),
             result => result.unwrap_or(Err(FetchError::TimedOut)),
         }

@@ -1,20 +1,25 @@
 //! Fetch sessions (KIP-227), without I/O. A consumer names only the partitions whose position has changed, and is
 //! told only of those that have news.
 //!
-//! A session belongs to its connection. Once a second, a *sweep* reads all its partitions, and parks those that have
-//! had no news since the sweep before. Between sweeps, a parked partition costs nothing until it rings the alarm.
+//! A session belongs to its connection. A partition without news is *parked*, and costs nothing until it rings the
+//! alarm. Once a second, a *sweep* reads all partitions.
+//!
+//! A consumer without sessions names all its partitions each time, and is told of all. An *implicit* session finds
+//! the changes in its requests, and completes its responses.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use tokio::time::Instant;
 
 use super::Fetched;
 use crate::cluster::tails::{Alarm, Source};
-use crate::wire::Code;
 use crate::wire::request::{ByPartition, Fetch, Position, TopicRef};
+use crate::wire::slices::Slices;
+use crate::wire::{Code, text};
 
 /// The longest time for which a parked partition's leader, rights, start and high watermark are not checked.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,13 +28,14 @@ const PARTITION_SIZE: usize = 160;
 
 type Key = (Rc<TopicRef>, i32);
 
+/// The start, stable end and end that the consumer has been told.
+pub(crate) type Told = Option<[i64; 3]>;
+
 struct Cached {
     position: Position,
-    /// The start, stable end and end that the consumer has been told.
-    told: Option<[i64; 3]>,
+    told: Told,
     /// Partitions are read in this order. One that gets records goes last, so that a size limit starves none.
     rank: u64,
-    has_had_news: bool,
 }
 
 #[derive(Default)]
@@ -47,12 +53,19 @@ pub(crate) struct Session {
     parked: Vec<Key>,
     alarm: Rc<Alarm>,
     swept_at: Option<Instant>,
-    /// The present read is a sweep that may park partitions.
+    /// The present request waits, and so may park partitions.
     may_park: bool,
 }
 
 fn memory_size(topic: &TopicRef) -> usize {
     PARTITION_SIZE + topic.fields().0.len()
+}
+
+fn name_of(topic: &FetchableTopicResponse, has_topic_ids: bool) -> TopicRef {
+    match has_topic_ids {
+        true => TopicRef::Id(topic.topic_id),
+        false => TopicRef::Name(topic.topic.to_string()),
+    }
 }
 
 impl Session {
@@ -79,6 +92,27 @@ impl Session {
         (!self.parked.is_empty()).then_some(&self.alarm)
     }
 
+    /// Takes a request that has no session. Returns what the consumer has been told of each partition, or `None` unless
+    /// the request names exactly those of this session.
+    pub(crate) fn compare(&mut self, request: &Fetch) -> Option<Vec<Told>> {
+        let (mut told, first_rank) = (Vec::with_capacity(self.partitions.len()), self.next_rank);
+        for (topic, positions) in &request.topics {
+            let mut key = (Rc::new(topic.clone()), 0);
+            for &(index, position) in positions {
+                key.1 = index;
+                let cached = self.partitions.get_mut(&key);
+                let cached = cached.filter(|it| it.rank <= first_rank)?;
+                self.next_rank += 1;
+                cached.rank = self.next_rank;
+                if std::mem::replace(&mut cached.position, position) != position {
+                    self.active.insert(key.clone());
+                }
+                told.push(cached.told);
+            }
+        }
+        (told.len() == self.partitions.len()).then_some(told)
+    }
+
     /// Takes the changes of an incremental request. After an error, the consumer opens another session.
     pub(crate) fn update(&mut self, request: &Fetch) -> Result<(), Code> {
         if request.session_epoch != self.epoch {
@@ -103,7 +137,6 @@ impl Session {
                         position,
                         told: None,
                         rank: self.next_rank,
-                        has_had_news: false,
                     }
                 });
                 cached.position = position;
@@ -130,7 +163,7 @@ impl Session {
     pub(crate) fn due(&mut self, request: &Fetch, now: Instant) -> ByPartition<Position, TopicRef> {
         let allows_parking = request.size_min > 0 && !request.wait.is_zero();
         let is_sweep = !allows_parking || self.swept_at.is_none_or(|at| now >= at + SWEEP_INTERVAL);
-        self.may_park = is_sweep && allows_parking;
+        self.may_park = allows_parking;
         if is_sweep {
             self.active = self.partitions.keys().cloned().collect();
             (self.parked, self.alarm, self.swept_at) = (Vec::new(), Rc::default(), Some(now));
@@ -156,14 +189,11 @@ impl Session {
         fetched: &mut Fetched,
         mut park: impl FnMut(Source, u64, &Rc<Alarm>, usize) -> bool,
     ) {
-        let mut all_records = std::mem::take(&mut fetched.records).into_iter();
-        let mut sources = std::mem::take(&mut fetched.sources).into_iter();
+        let mut all_records = take(&mut fetched.records).into_iter();
+        let mut sources = take(&mut fetched.sources).into_iter();
         fetched.response.session_id = self.id;
         fetched.response.responses.retain_mut(|topic| {
-            let name = Rc::new(match self.has_topic_ids {
-                true => TopicRef::Id(topic.topic_id),
-                false => TopicRef::Name(topic.topic.to_string()),
-            });
+            let name = Rc::new(name_of(topic, self.has_topic_ids));
             topic.partitions.retain(|data| {
                 let (records, source) = (all_records.next().unwrap_or_default(), sources.next());
                 let key = (Rc::clone(&name), data.partition_index);
@@ -174,12 +204,10 @@ impl Session {
                     self.next_rank += 1;
                     cached.rank = self.next_rank;
                 }
-                let is_quiet = !has_news && !cached.has_had_news;
-                cached.has_had_news = has_news || cached.has_had_news && !self.may_park;
                 let next = cached.position.offset.cast_unsigned();
                 if has_news {
                     fetched.records.push(records);
-                } else if let Some(source) = source.filter(|_| is_quiet && self.may_park)
+                } else if let Some(source) = source.filter(|_| self.may_park)
                     && park(source, next, &self.alarm, self.parked.len())
                 {
                     self.parked.extend(self.active.take(&key));
@@ -191,8 +219,51 @@ impl Session {
     }
 }
 
+/// Adds the partitions without news to a [filtered](Session::filter) response, in the order of the request. `told` is
+/// the result of [`Session::compare`].
+pub(crate) fn complete(fetched: &mut Fetched, request: &Fetch, told: Vec<Told>) {
+    let (mut news, mut all_records) = (BTreeMap::new(), take(&mut fetched.records).into_iter());
+    for topic in take(&mut fetched.response.responses) {
+        let name = name_of(&topic, request.has_topic_ids);
+        let news: &mut BTreeMap<_, _> = news.entry(name).or_default();
+        let partitions = topic.partitions.into_iter().zip(&mut all_records);
+        news.extend(partitions.map(|it| (it.0.partition_index, it)));
+    }
+    fetched.records.reserve(told.len());
+    let mut told = told.into_iter();
+    for (topic, positions) in &request.topics {
+        let (mut news, (name, id)) = (news.get_mut(topic), topic.fields());
+        let mut response = FetchableTopicResponse::default();
+        (response.topic, response.topic_id) = (text(name), id);
+        response.partitions.reserve(positions.len());
+        for (&(index, _), told) in positions.iter().zip(&mut told) {
+            let (it, records) = news
+                .as_mut()
+                .and_then(|it| it.remove(&index))
+                .unwrap_or_else(|| {
+                    let mut it = PartitionData::default();
+                    match told {
+                        Some(told) => {
+                            [
+                                it.log_start_offset,
+                                it.last_stable_offset,
+                                it.high_watermark,
+                            ] = told
+                        }
+                        None => it.error_code = Code::NotLeaderOrFollower.code(),
+                    }
+                    it.partition_index = index;
+                    (it, Slices::default())
+                });
+            response.partitions.push(it);
+            fetched.records.push(records);
+        }
+        fetched.response.responses.push(response);
+    }
+}
+
 /// `None` if the consumer is told to do something. Every response repeats that.
-fn offsets_of(it: &PartitionData) -> Option<[i64; 3]> {
+fn offsets_of(it: &PartitionData) -> Told {
     let is_plain =
         it.error_code == 0 && it.preferred_read_replica.0 < 0 && it.diverging_epoch.end_offset < 0;
     is_plain.then_some([

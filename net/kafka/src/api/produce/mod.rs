@@ -7,6 +7,7 @@ mod stream;
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -212,7 +213,8 @@ impl<'a> Producer<'a> {
             may_write()?;
             Ok(position)
         });
-        let admitted = match cluster.unless_leaderless(log, admit).await {
+        let admitted = cluster.unless_leaderless(log, pin!(admit)).await;
+        let admitted = match admitted {
             Some(Ok(admitted)) if !cluster.is_leaderless(log) => admitted,
             Some(Err(_)) => Err(Code::RequestTimedOut.into()),
             _ => Err(Error::new(
@@ -327,10 +329,11 @@ impl InFlight {
             }
         };
         let start = cluster.start_offset(&self.log, offset + self.count).await;
-        Ok(PartitionProduceResponse::default()
-            .with_base_offset(offset.cast_signed())
-            .with_log_append_time_ms(self.append_time.unwrap_or(-1))
-            .with_log_start_offset(start.map_or(-1, u64::cast_signed)))
+        let mut it = PartitionProduceResponse::default();
+        it.base_offset = offset.cast_signed();
+        it.log_append_time_ms = self.append_time.unwrap_or(-1);
+        it.log_start_offset = start.map_or(-1, u64::cast_signed);
+        Ok(it)
     }
 }
 
@@ -339,22 +342,31 @@ impl Submitted {
         let partition = async |(index, batch): (i32, Result<InFlight, Error>)| {
             let result = async { batch?.finish(cluster, gaps).await }.await;
             let (error_code, error_message) = status(&result);
-            result
-                .unwrap_or_else(|error| refusal(error.0))
-                .with_index(index)
-                .with_error_code(error_code)
-                .with_error_message(error_message)
+            let mut it = result.unwrap_or_else(|error| refusal(error.0));
+            (it.index, it.error_code, it.error_message) = (index, error_code, error_message);
+            it
         };
-        let topics = self.topics.into_iter().map(async |(topic, batches)| {
-            let (name, id) = topic.fields();
-            let response = TopicProduceResponse::default()
-                .with_name(text(name))
-                .with_topic_id(id);
-            response.with_partition_responses(join_all(batches.into_iter().map(partition)).await)
-        });
-        let mut response = ProduceResponse::default().with_responses(join_all(topics).await);
-        if self.follows_leaders {
-            cluster.name_leaders(&mut response).await;
+        let (mut response, mut batches) = (ProduceResponse::default(), Vec::new());
+        let mut counts = Vec::new();
+        for (topic, partitions) in self.topics {
+            let (mut it, (name, id)) = (TopicProduceResponse::default(), topic.fields());
+            (it.name, it.topic_id) = (text(name), id);
+            response.responses.push(it);
+            counts.push(partitions.len());
+            batches.extend(partitions);
+        }
+        // Most small requests have one batch, and joining it would cost more than its reply.
+        let mut results = match batches.len() {
+            1 => vec![partition(batches.remove(0)).await],
+            _ => join_all(batches.into_iter().map(partition)).await,
+        };
+        let is_refused = |it: &PartitionProduceResponse| it.error_code != 0;
+        let names_leaders = self.follows_leaders && results.iter().any(is_refused);
+        for (topic, count) in response.responses.iter_mut().zip(counts).rev() {
+            topic.partition_responses = results.split_off(results.len() - count);
+        }
+        if names_leaders {
+            Box::pin(cluster.name_leaders(&mut response)).await;
         }
         response
     }

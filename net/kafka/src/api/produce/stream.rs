@@ -108,7 +108,7 @@ impl Stream {
         {
             return Ok(widen(producer.sequence, near));
         }
-        let next = partition.next_sequence(producer).await.map_err(error_of)?;
+        let next = (Box::pin(partition.next_sequence(producer)).await).map_err(error_of)?;
         let next = next.unwrap_or(producer.sequence.into());
         self.near.set(Some((next, Instant::now())));
         Ok(widen(producer.sequence, next))

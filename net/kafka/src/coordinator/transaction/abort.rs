@@ -141,7 +141,7 @@ impl Coordinator {
             for (id, log) in std::mem::take(&mut unchecked) {
                 let checked = self
                     .cluster
-                    .unless_leaderless(&log.name, self.abort_orphans_in(*id, &log.name));
+                    .unless_leaderless(&log.name, Box::pin(self.abort_orphans_in(*id, &log.name)));
                 if checked.await.flatten().is_none()
                     && self.cluster.topology().logs.contains_key(id)
                 {

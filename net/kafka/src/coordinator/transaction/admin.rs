@@ -133,7 +133,7 @@ impl Coordinator {
         }
         match self
             .cluster
-            .unless_leaderless(&name, partition.ends())
+            .unless_leaderless(&name, Box::pin(partition.ends()))
             .await
         {
             Some(Ok(ends)) => Ok((log, ends.open.unwrap_or_default())),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::api::fetch::session::Session;
+use crate::api::fetch::session::{self, Session, Told};
 use crate::api::fetch::{Fetched, Fetcher, WAIT_MAX};
 use crate::api::offsets_topic::fetch_with_view;
 use crate::budget::{Charge, ELEMENT_SIZE};
@@ -20,6 +20,10 @@ const OPENING_EPOCH: i32 = 0;
 const CLOSING_EPOCH: i32 = -1;
 /// How often a request starts again for a parked partition, before it wakes them all.
 const RESTART_COUNT_MAX: usize = 4;
+/// The id of an implicit session, which is also what a response without a session has.
+const IMPLICIT: i32 = 0;
+/// With fewer partitions, an implicit session would cost more than it saves.
+const IMPLICIT_PARTITION_COUNT_MIN: usize = 8;
 /// The longest wait while others need the memory of the request. It is the default of Kafka's consumer.
 const SHORT_WAIT: Duration = Duration::from_millis(500);
 
@@ -55,6 +59,8 @@ impl<'a> Consumer<'a> {
                 return fetched;
             }
         };
+        let told = (!has_session && !is_over_quota).then(|| self.find_implicit(user, &request));
+        let (has_session, told) = (has_session || matches!(told, Some(Some(_))), told.flatten());
         let mut session = (self.session.as_mut().map(|it| &mut it.0)).filter(|_| has_session);
         if is_over_quota || session.is_none() && request.topics.is_empty() {
             fetched.response.session_id = session.map_or(0, |it| it.id());
@@ -62,12 +68,20 @@ impl<'a> Consumer<'a> {
         }
         let mut deadline = Instant::now() + request.wait.min(WAIT_MAX);
         let mut records = broker.budget.records.charge(&user.owner, 0);
+        let mut named = std::mem::take(&mut request.topics);
+        let named_count = told.as_ref().map_or(0, Vec::len);
+        (session.iter().filter_map(|it| it.alarm())).for_each(|it| it.set_waiting(true));
         for restart_count in 0.. {
-            let (now, mut topics) = (Instant::now(), std::mem::take(&mut request.topics));
-            if let Some(session) = &mut session {
-                topics = session.due(&request, now);
-                charge.set(topics.iter().map(|it| it.1.len()).sum::<usize>() * ELEMENT_SIZE);
-            }
+            let now = Instant::now();
+            let topics = match &mut session {
+                Some(session) => {
+                    let topics = session.due(&request, now);
+                    let count: usize = topics.iter().map(|it| it.1.len()).sum();
+                    charge.set(count.max(named_count) * ELEMENT_SIZE);
+                    topics
+                }
+                None => std::mem::take(&mut named),
+            };
             if request.wait > SHORT_WAIT && !broker.budget.allows_waiting(charge) {
                 deadline = deadline.min(now + SHORT_WAIT);
             }
@@ -95,8 +109,36 @@ impl<'a> Consumer<'a> {
                 break;
             }
         }
+        (session.iter().filter_map(|it| it.alarm())).for_each(|it| it.set_waiting(false));
+        if let Some(told) = told {
+            request.topics = named;
+            session::complete(&mut fetched, &request, told);
+        }
         *charge = records;
         fetched
+    }
+
+    /// Updates or opens an implicit session, unless the connection has a real one. It leaves half of the sessions' memory
+    /// to those.
+    fn find_implicit(&mut self, user: &User, request: &Fetch) -> Option<Vec<Told>> {
+        let count: usize = request.topics.iter().map(|it| it.1.len()).sum();
+        let waits = request.size_min > 0 && !request.wait.is_zero();
+        let has_real = (self.session.as_ref()).is_some_and(|it| it.0.id() != IMPLICIT);
+        (count >= IMPLICIT_PARTITION_COUNT_MIN && waits && !has_real).then_some(())?;
+        if let Some(told) = self.session.as_mut().and_then(|it| it.0.compare(request)) {
+            return Some(told);
+        }
+        self.session = None;
+        let (pool, mut session) = (
+            &self.broker.budget.sessions,
+            Session::open(IMPLICIT, request),
+        );
+        let charge = pool.charge(&user.owner, session.memory_size());
+        let told = session
+            .compare(request)
+            .filter(|_| pool.is_half_free(&user.owner))?;
+        self.session = Some((session, charge));
+        Some(told)
     }
 
     /// Opens, updates or closes the session. Returns whether the request is in it.
@@ -107,7 +149,8 @@ impl<'a> Consumer<'a> {
         is_over_quota: bool,
     ) -> Result<bool, Code> {
         let (pool, counters) = (&self.broker.budget.sessions, &self.broker.counters);
-        let is_named = |it: &mut (Session, Charge)| it.0.id() == request.session_id;
+        let is_named =
+            |it: &mut (Session, Charge)| it.0.id() == request.session_id && it.0.id() != IMPLICIT;
         match request.session_epoch {
             CLOSING_EPOCH => _ = self.session.take_if(is_named),
             OPENING_EPOCH => {

@@ -72,12 +72,10 @@ impl Enlisted {
             return Ok(());
         };
         let call = Call::AddLogs(Sender { id, producer }, logs.clone()).encode();
-        let call = Box::pin(
-            broker
-                .cluster
-                .within(CALL_TIMEOUT, broker.call_coordinator(call)),
-        );
-        let result = call.await;
+        let result = (broker
+            .cluster
+            .within(CALL_TIMEOUT, broker.call_coordinator(call)))
+        .await;
         result
             .unwrap_or(Err(Code::RequestTimedOut))
             .map_err(|code| {

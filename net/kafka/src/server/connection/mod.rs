@@ -8,6 +8,7 @@ mod incoming;
 use std::cell::{Cell, RefCell};
 use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,7 +21,7 @@ use ringwood_net::security::handshake_failure;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{RwLock, RwLockReadGuard, Semaphore, SemaphorePermit, mpsc, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_rustls::TlsAcceptor;
 
 use self::consumer::Consumer;
@@ -297,11 +298,12 @@ impl Connection<'_> {
                             let user = login.user()?;
                             let elements = body.element_count() * ELEMENT_SIZE;
                             memory.1.set(size + elements);
-                            let submit = async {
-                                let added = enlisted.add(broker, user, &request).await;
-                                producer.submit(&broker.cluster, user, request, added).await
+                            let added = match request.transactional_id {
+                                Some(_) => Box::pin(enlisted.add(broker, user, &request)).await,
+                                None => Ok(()),
                             };
-                            let submitted = Box::pin(submit).await;
+                            let submitted =
+                                producer.submit(&broker.cluster, user, request, added).await;
                             memory.1.set(elements);
                             Work::Produce(submitted)
                         }
@@ -384,12 +386,16 @@ impl Connection<'_> {
     ) -> Option<()> {
         let (broker, mut announced) = (self.broker, None);
         let (mut consumer, mut has_left) = (Consumer::new(broker), disconnected.clone());
+        // Moving a deadline further is much cheaper than a new timer.
+        let mut idle = pin!(sleep(IDLE_TIMEOUT));
         loop {
+            idle.as_mut().reset(Instant::now() + IDLE_TIMEOUT);
             let next = tokio::select! {
                 biased;
-                next = timeout(IDLE_TIMEOUT, queued.recv()) => match next {
-                    Err(_) if self.is_admitting.get() => continue,
-                    next => next.ok()??,
+                next = queued.recv() => next?,
+                () = &mut idle => match self.is_admitting.get() {
+                    true => continue,
+                    false => return None,
                 },
                 true = Announced::has_stalled(&mut announced) => {
                     broker.counters.stalled_offsets.fetch_add(1, Ordering::Relaxed);
@@ -425,8 +431,7 @@ impl Connection<'_> {
                 Work::Produce(mut submitted) => {
                     _window = std::mem::take(&mut submitted.window);
                     let wants_reply = submitted.wants_reply;
-                    let mut response =
-                        Box::pin(submitted.finish(&self.broker.cluster, &self.broker.gaps)).await;
+                    let mut response = submitted.finish(&broker.cluster, &broker.gaps).await;
                     (response.node_endpoints)
                         .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
                     response.throttle_time_ms = metered.map_or(0, |it| {
@@ -443,7 +448,7 @@ impl Connection<'_> {
                             _ => return None,
                         }
                     }
-                    encode(&header, response)?.into()
+                    wire::encode_small(&header, response)?.into()
                 }
                 Work::Query(mut body, user, bytes) => {
                     if memory.0.is_none() || !has_small_reply(header.key) {

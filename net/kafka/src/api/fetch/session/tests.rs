@@ -1,9 +1,7 @@
-use kafka_protocol::messages::fetch_response::FetchableTopicResponse;
 use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
 
 use super::*;
-use crate::wire::text;
 
 const COUNT: usize = 12;
 
@@ -220,4 +218,39 @@ fn every_response_has_the_records_of_exactly_the_partitions_that_lag() {
         world.fetch(&[], &Vec::from_iter(0..COUNT));
         assert_eq!(world.session.memory_size(), 0);
     }
+}
+
+#[test]
+fn a_record_makes_the_next_request_read_only_its_partition() {
+    let mut world = World::quiet();
+    for at in 1..COUNT {
+        world.append(at);
+        let moved = [(at - 1, world.ends[at - 1])];
+        assert_eq!(world.fetch(&moved, &[]), [(at, true)]);
+        assert!(world.read.len() <= 2, "{:?}", world.read);
+    }
+}
+
+#[test]
+fn an_implicit_session_needs_the_same_partitions_and_lists_them_all() {
+    let mut world = World::quiet();
+    let all = Vec::from_iter((0..COUNT).rev().map(|at| (at, 0)));
+    for other in [&all[1..], &[&all[1..], &all[1..2]].concat(), &[(COUNT, 0)]] {
+        assert_eq!(world.session.compare(&request(-1, other, &[])), None);
+    }
+    let request = request(-1, &all, &[]);
+    let told = world.session.compare(&request).unwrap();
+    let news = PartitionData::default().with_partition_index(5);
+    let topic = FetchableTopicResponse::default().with_topic(text("odd"));
+    let mut fetched = Fetched::default();
+    fetched.response.responses = vec![topic.with_partitions(vec![news.with_high_watermark(1)])];
+    fetched.records = vec![vec![0].into()];
+    complete(&mut fetched, &request, told);
+    let listed = (fetched.response.responses.iter()).flat_map(|it| &it.partitions);
+    let listed = listed.zip(&fetched.records);
+    let listed = listed.map(|(it, records)| (it.partition_index, it.high_watermark, records.len()));
+    let expected = (0..COUNT as i32)
+        .rev()
+        .map(|at| (at, (at == 5).into(), (at == 5).into()));
+    assert_eq!(Vec::from_iter(listed), Vec::from_iter(expected));
 }
