@@ -1,4 +1,4 @@
-//! Adds hiccups, reader latencies and causes to a report, because the released report types cannot gain
+//! Adds hiccups, delivery times and causes to a report, because the released report types cannot gain
 //! fields.
 
 use std::fmt::{self, Display};
@@ -6,8 +6,9 @@ use std::fmt::{self, Display};
 use serde::Serialize;
 
 use crate::causes::Causes;
+use crate::delivery::{Delivery, Received};
 use crate::hiccups::Hiccups;
-use crate::histogram::{Estimates, Latencies, Summary, estimated};
+use crate::histogram::{Estimates, Summary, estimated};
 use crate::objective::ObjectiveReport;
 use crate::repeats::Repeats;
 use crate::report::Report;
@@ -25,9 +26,11 @@ pub struct Annotated<T> {
     /// The host's scheduling stalls, measured by `hiccups::Meter`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hiccups: Vec<Hiccups>,
-    /// The time from sending an append until a reader had its record.
+    /// The time from an append's scheduled time until a reader had its record.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub append_to_reader: Vec<Summary>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) delivery: Vec<Delivery>,
     /// Where the time went; `None` if the nodes timed too few appends.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub causes: Vec<Option<Causes>>,
@@ -42,6 +45,7 @@ impl<T> Annotated<T> {
             document,
             hiccups: Vec::new(),
             append_to_reader: Vec::new(),
+            delivery: Vec::new(),
             causes: Vec::new(),
             estimates: Vec::new(),
         }
@@ -53,6 +57,7 @@ impl<T> Annotated<T> {
             document: convert(self.document),
             hiccups: self.hiccups,
             append_to_reader: self.append_to_reader,
+            delivery: self.delivery,
             causes: self.causes,
             estimates: self.estimates,
         }
@@ -62,25 +67,44 @@ impl<T> Annotated<T> {
         let hiccups = self.hiccups.iter().map(|it| &it.summary).zip(1..);
         let readers = self.append_to_reader.iter().zip(1..);
         let readers = readers.map(|(row, run)| ("reader", run, row));
-        readers.chain(hiccups.map(|(row, run)| ("hiccup", run, row)))
+        let delivery = self.delivery.iter().zip(1..);
+        let delivery = delivery.map(|(it, run)| ("delivery", run, &it.summary));
+        delivery
+            .chain(readers)
+            .chain(hiccups.map(|(row, run)| ("hiccup", run, row)))
     }
 }
 
 impl Annotated<Report> {
-    /// Adds the rows of the readers and the hiccups, and the estimates of all rows.
+    /// Adds what the readers, the subscribers and the hiccup meter have measured, and the estimates of all rows.
     #[doc(hidden)]
-    pub fn add_latencies(&mut self, tally: &Tally, reader: &Latencies, hiccups: Option<Hiccups>) {
-        let reader = Some(reader).filter(|it| it.count() > 0);
+    pub fn add_latencies(
+        &mut self,
+        tally: &Tally,
+        readers: Option<&Received>,
+        subscribers: Option<&Received>,
+        hiccups: Option<Hiccups>,
+    ) {
+        if let Some(readers) = readers {
+            self.document.readers = Some(readers.reading.clone());
+            self.document.cautions.extend(readers.shortfall("readers"));
+        }
+        if let Some(subscribers) = subscribers {
+            subscribers.validate(&mut self.document);
+            self.delivery.push(subscribers.into());
+        }
+        let reader = readers.map(|it| &it.latencies).filter(|it| it.count() > 0);
         let rows = [
             ("response", Some(tally.response.estimates())),
             ("service", Some(tally.service.estimates())),
             ("slip", Some(tally.slip.estimates())),
-            ("reader", reader.map(Latencies::estimates)),
+            ("delivery", subscribers.map(|it| it.latencies.estimates())),
+            ("reader", reader.map(|it| it.estimates())),
             ("hiccup", hiccups.as_ref().and_then(|it| it.estimates)),
         ];
         let rows = rows.map(|(name, row)| Some((name.into(), row?)));
         self.estimates.push(rows.into_iter().flatten().collect());
-        self.append_to_reader.extend(reader.map(Latencies::summary));
+        self.append_to_reader.extend(reader.map(|it| it.summary()));
         self.hiccups.extend(hiccups);
     }
 }
@@ -91,6 +115,7 @@ impl Annotated<Vec<Report>> {
         self.document.push(run.document);
         self.hiccups.extend(run.hiccups);
         self.append_to_reader.extend(run.append_to_reader);
+        self.delivery.extend(run.delivery);
         self.causes.extend(run.causes);
         self.estimates.extend(run.estimates);
     }
@@ -99,12 +124,14 @@ impl Annotated<Vec<Report>> {
     pub fn into_runs(self) -> impl Iterator<Item = Annotated<Report>> {
         let mut hiccups = self.hiccups.into_iter();
         let mut readers = self.append_to_reader.into_iter();
+        let mut delivery = self.delivery.into_iter();
         let mut causes = self.causes.into_iter();
         let mut estimates = self.estimates.into_iter();
         self.document.into_iter().map(move |document| Annotated {
             document,
             hiccups: hiccups.next().into_iter().collect(),
             append_to_reader: readers.next().into_iter().collect(),
+            delivery: delivery.next().into_iter().collect(),
             causes: causes.next().into_iter().collect(),
             estimates: estimates.next().into_iter().collect(),
         })
@@ -118,6 +145,7 @@ impl Display for Annotated<Report> {
             f,
             rows,
             self.estimates.first(),
+            self.delivery.first(),
             self.causes.iter().flatten().next(),
         )
     }
@@ -137,6 +165,9 @@ impl<T: Series> Display for Annotated<T> {
                 let row = estimated(self.estimates.get(run - 1), name, *row);
                 write_row(f, &format!("{name} {run}"), &row)?;
             }
+        }
+        for (delivery, run) in self.delivery.iter().zip(1..) {
+            writeln!(f, "run {run}: {delivery}")?;
         }
         for (causes, run) in self.causes.iter().zip(1..) {
             if let Some(causes) = causes {
@@ -159,7 +190,7 @@ mod tests {
     #[test]
     fn text_marks_a_percentile_with_few_samples() {
         let mut run = Annotated::new(report(OPEN, &measured(0)));
-        run.add_latencies(&measured(0).tally, &Latencies::default(), None);
+        run.add_latencies(&measured(0).tally, None, None, None);
         let text = run.to_string();
         assert!(!text.contains("n/a"), "{text}");
         let line = text

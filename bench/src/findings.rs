@@ -12,10 +12,11 @@ use serde_json::{Value, from_value};
 use crate::annotated::Annotated;
 use crate::causes::{Causes, Split};
 use crate::comparison::Comparison;
+use crate::delivery::Delivery;
 use crate::environment::Environment;
 use crate::floor_report::FloorReport;
 use crate::hiccups::Hiccups;
-use crate::histogram::{Estimates, Share, Summary};
+use crate::histogram::{Estimates, Share, Summary, estimated};
 use crate::objective::ObjectiveReport;
 use crate::repeats::{Repeats, Spread};
 use crate::report::Report;
@@ -106,6 +107,9 @@ impl Document {
         if let Some(list) = value.get("append_to_reader") {
             annotations.append_to_reader = fields(&schema, list.clone())?;
         }
+        if let Some(list) = value.get("delivery") {
+            annotations.delivery = fields(&schema, list.clone())?;
+        }
         if let Some(list) = value.get("causes") {
             annotations.causes = fields(&schema, list.clone())?;
         }
@@ -158,11 +162,19 @@ pub(crate) struct RunWithFloor<'a> {
     pub(crate) floor: Option<&'a FloorReport>,
     pub(crate) hiccups: Option<&'a Hiccups>,
     pub(crate) append_to_reader: Option<&'a Summary>,
+    pub(crate) delivery: Option<&'a Delivery>,
     pub(crate) causes: Option<&'a Causes>,
     pub(crate) estimates: Option<&'a Estimates>,
 }
 
 impl RunWithFloor<'_> {
+    fn load_name(self) -> String {
+        match self.delivery {
+            Some(it) => format!("{}, {}", self.run.load_name(), it.audience()),
+            None => self.run.load_name(),
+        }
+    }
+
     /// The parts of the mean latency.
     pub(crate) fn split(self) -> Option<Split> {
         let older = || self.run.breakdown.as_ref().map(Split::from);
@@ -232,9 +244,9 @@ impl Findings {
         })
     }
 
-    pub(crate) fn sweeps(&self) -> impl Iterator<Item = (&Sweep, &[Hiccups])> {
+    pub(crate) fn sweeps(&self) -> impl Iterator<Item = (&Sweep, &Annotated<Document>)> {
         self.documents.iter().filter_map(|it| match &it.document {
-            Document::Sweep(sweep) => Some((&**sweep, &it.hiccups[..])),
+            Document::Sweep(sweep) => Some((&**sweep, it)),
             _ => None,
         })
     }
@@ -293,20 +305,23 @@ impl Findings {
                 floor,
                 hiccups: annotated.hiccups.first(),
                 append_to_reader: annotated.append_to_reader.first(),
+                delivery: annotated.delivery.first(),
                 causes: annotated.causes.iter().flatten().next(),
                 estimates: annotated.estimates.first(),
             };
             let is_equal = |load: &&mut Load<'_>| {
                 let first = load.runs[0].run;
-                first.load() == run.load() && first.environment == run.environment
+                load.runs[0].load_name() == paired.load_name()
+                    && first.load() == run.load()
+                    && first.environment == run.environment
             };
             match loads.iter_mut().find(is_equal) {
                 Some(load) => load.runs.push(paired),
                 None => {
-                    let load_name = run.load_name();
+                    let load_name = paired.load_name();
                     let same = loads
                         .iter()
-                        .filter(|load| load.runs[0].run.load_name() == load_name);
+                        .filter(|load| load.runs[0].load_name() == load_name);
                     let name = match same.count() {
                         0 => load_name,
                         before => format!("{load_name} ({})", before + 1),
@@ -321,7 +336,11 @@ impl Findings {
 
     pub(crate) fn headlines(&self) -> Vec<Headline> {
         let loads = self.loads();
-        let of_loads = loads.iter().flat_map(headlines_of);
+        let of_loads = loads.iter().flat_map(|load| {
+            headlines_of(load)
+                .into_iter()
+                .chain(delivery_headline(load))
+        });
         of_loads
             .chain(self.sweeps().map(|(sweep, _)| headline_of(sweep)))
             .collect()
@@ -375,6 +394,18 @@ fn headlines_of<'a>(load: &Load<'a>) -> Vec<Headline> {
     ]
 }
 
+fn delivery_headline(load: &Load<'_>) -> Option<Headline> {
+    let run = load.median_run();
+    let row = estimated(run.estimates, "delivery", run.delivery?.summary);
+    let shown = |share| format!("{share} {}", row.figure(share).show(rounding::latency));
+    Some(Headline {
+        what: format!("{}, delivery", load.name),
+        figure: shown(Share::P99),
+        detail: format!("{}, {}", shown(Share::P50), shown(Share::P999)),
+        is_invalid: run.run.invalid.is_some(),
+    })
+}
+
 fn headline_of(sweep: &Sweep) -> Headline {
     let is_knee = |run: &&Report| run.rate_per_s == sweep.knee_per_s;
     let knee = sweep.runs.iter().find(is_knee);
@@ -416,7 +447,7 @@ impl fmt::Display for Findings {
         } in self.headlines()
         {
             let invalid = if is_invalid { "  INVALID" } else { "" };
-            writeln!(f, "{what:<40}{figure:<18}  {detail}{invalid}")?;
+            writeln!(f, "{what:<39} {figure:<18}  {detail}{invalid}")?;
         }
         Ok(())
     }

@@ -10,7 +10,9 @@ use ringwood_core::id::Nanos;
 use ringwood_net::client::Outcome;
 use ringwood_net::clock;
 
+use crate::ledger::Ledger;
 use crate::schedule::Window;
+use crate::stamp::STAMP_SIZE;
 use crate::tally::{Instants, Tally};
 
 #[derive(Debug)]
@@ -79,10 +81,16 @@ pub(crate) struct InFlight<P> {
     progress_count: u64,
     window: Window,
     tally: Tally,
+    ledgers: Vec<Arc<Ledger>>,
 }
 
 impl<P: Future<Output = Outcome> + Unpin> InFlight<P> {
-    pub(crate) fn new(window: Window, log_count: usize, lane_count: usize) -> Self {
+    pub(crate) fn new(
+        window: Window,
+        log_count: usize,
+        lane_count: usize,
+        ledgers: &[Arc<Ledger>],
+    ) -> Self {
         Self {
             queues: (0..lane_count).map(|_| VecDeque::new()).collect(),
             wakers: vec![None; lane_count],
@@ -94,6 +102,7 @@ impl<P: Future<Output = Outcome> + Unpin> InFlight<P> {
             progress_count: 0,
             window,
             tally: Tally::new(window, log_count),
+            ledgers: ledgers.to_vec(),
         }
     }
 
@@ -158,6 +167,11 @@ impl<P: Future<Output = Outcome> + Unpin> InFlight<P> {
                 };
                 let (log, size) = (lane % self.log_count, oldest.offered.size);
                 self.tally.on_end(log, size, at, outcome);
+                if size >= STAMP_SIZE && matches!(outcome, Outcome::Committed { .. }) {
+                    self.ledgers
+                        .iter()
+                        .for_each(|it| it.on_acked(log, at.planned));
+                }
                 queues.pop_front();
                 self.in_flight_count -= 1;
                 self.progress_count += 1;

@@ -5,14 +5,15 @@
 //! | `schedule`, `payload` | when appends are due, and their sizes |
 //! | `workload`, `in_flight`, `wait`, `control` | the load generator, its in-flight appends, and ending it early |
 //! | `offer`, `target`, `kafka`, `fake` | the system under load |
-//! | `readers`, `reading`, `stamp` | concurrent readers and their delivery latency |
+//! | `readers`, `reading` | concurrent readers and subscribers |
+//! | `stamp`, `ledger`, `delivery` | how long records take to reach them, and which never do |
 //! | `histogram`, `tally`, `intervals` | recording results |
 //! | `hiccups`, `annotated` | host stalls, reported with a run |
 //! | `floor`, `witness`, `writer` | the latency floor, and a disk probe |
 //! | `causes`, `breakdown` | append latency by cause and node, and by stage |
 //! | `report`, `text`, `floor_report`, `environment` | text and JSON reports |
 //! | `repeats`, `sweep`, `objective`, `runs` | repeated runs, rate sweeps and SLO searches |
-//! | `difference` | whether two saved results differ |
+//! | `difference`, `load` | whether two saved results differ |
 //! | `levers` | the gain from each optional optimisation |
 //! | `failover`, `relay` | leader loss, injected delay and partitions |
 //! | `gossip` | load and accuracy of failure detection |
@@ -24,6 +25,8 @@ pub mod causes;
 pub mod comparison;
 #[doc(hidden)]
 pub mod control;
+#[doc(hidden)]
+pub mod delivery;
 #[doc(hidden)]
 pub mod difference;
 pub mod environment;
@@ -40,7 +43,10 @@ mod in_flight;
 pub mod intervals;
 #[doc(hidden)]
 pub mod kafka;
+#[doc(hidden)]
+pub mod ledger;
 pub mod levers;
+mod load;
 pub mod objective;
 mod offer;
 pub mod payload;

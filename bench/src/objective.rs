@@ -3,7 +3,7 @@
 //! The search doubles or halves the rate until one rate has passed and another has failed, then
 //! bisects by geometric mean. A run in which the cluster fell behind always fails. A run with a
 //! late generator passes if its percentile does, because the percentile includes that delay;
-//! it is inconclusive if only that delay makes it miss.
+//! it is inconclusive if only that delay makes it miss. With subscribers, delivery must meet the objective too.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,6 +11,8 @@ use std::time::Duration;
 use ringwood_core::id::Nanos;
 use serde::{Deserialize, Serialize};
 
+use crate::annotated::Annotated;
+use crate::delivery::Delivery;
 use crate::histogram::{BEYOND_COUNT_MIN, Share, micros};
 use crate::report::{LATE, Report};
 use crate::runs::RunLine;
@@ -70,6 +72,47 @@ impl Objective {
                 "{name} has fewer than {BEYOND_COUNT_MIN} samples above it"
             )),
         }
+    }
+
+    /// Like `missed_by`, and also judges the delivery to subscribers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missed_by_annotated(&self, run: &Annotated<Report>) -> Option<String> {
+        self.missed_with(&run.document, run.delivery.first())
+    }
+
+    fn missed_with(&self, run: &Report, delivery: Option<&Delivery>) -> Option<String> {
+        let (name, limit_us) = (self.share, micros(self.limit));
+        let delivery_us = delivery.and_then(|it| it.summary.at(name));
+        let Some(us) = delivery_us.filter(|us| *us > limit_us && !run.fell_behind()) else {
+            return self.missed_by(run);
+        };
+        let miss = format!("delivery {name} {us} us is above {limit_us} us");
+        Some(match &run.invalid {
+            _ if run.slip.at(name).is_some_and(|slip| us - slip <= limit_us) => {
+                format!("{LATE}, so {miss}")
+            }
+            Some(why) => format!("{miss}; invalid: {why}"),
+            None => miss,
+        })
+    }
+
+    /// The report of a search that has used `missed_by_annotated`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn report(
+        self,
+        search: Search,
+        runs: Annotated<Vec<Report>>,
+    ) -> Annotated<ObjectiveReport> {
+        let all = runs.document.iter().enumerate();
+        let missed_by = all
+            .map(|(at, run)| self.missed_with(run, runs.delivery.get(at)))
+            .collect();
+        runs.map(|runs| ObjectiveReport {
+            missed_by,
+            ..ObjectiveReport::new(self, search, runs)
+        })
     }
 }
 
@@ -230,6 +273,7 @@ impl fmt::Display for ObjectiveReport {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::delivery::tests::subscribed;
     use crate::report::tests::{OPEN, delayed, measured, report};
 
     /// Searches a cluster that passes up to `capacity`. Returns the result and the rates tried.
@@ -311,6 +355,21 @@ mod tests {
         );
         let late = P99.missed_by(&report(OPEN, &measured(10))).unwrap();
         assert!(late.starts_with("invalid: 99.0"), "{late}");
+    }
+
+    #[test]
+    fn subscribers_must_get_every_record_within_the_objective() {
+        assert_eq!(P99.missed_by_annotated(&subscribed(0, 0)), None);
+        let lost = "fails: invalid: 1 of 20000 acknowledged records never reached the subscribers";
+        for (run, why) in [
+            (subscribed(2, 0), "fails: delivery p99 2000"),
+            (subscribed(0, 1), lost),
+        ] {
+            let text = P99
+                .report(Search::new(1, 1), run.map(|it| vec![it]))
+                .to_string();
+            assert!(text.contains(why), "{text}");
+        }
     }
 
     #[test]

@@ -33,8 +33,11 @@ const SLIP_SHARE_MAX: f64 = 0.1;
 /// Starts every statement about the generator's slip.
 pub(crate) const LATE: &str = "the load generator was late";
 
+/// Is part of every statement about records that readers have missed.
+pub(crate) const UNDELIVERED: &str = "acknowledged records never reached";
+
 /// A run is invalid if the generator's thread is busier than this, because it then limits the rate.
-const BUSY_SHARE_MAX: f64 = 0.9;
+pub(crate) const BUSY_SHARE_MAX: f64 = 0.9;
 
 /// The report warns of no steady state if the medians of the run's halves differ by more than this
 /// factor.
@@ -326,9 +329,10 @@ impl Report {
         self.fell_behind() || self.busy_generator().is_some()
     }
 
-    /// Whether the acknowledged rate was below the offered rate, for any reason.
+    /// Whether the acknowledged rate was below the offered rate for any reason, or subscribers missed records.
     pub(crate) fn fell_behind(&self) -> bool {
-        self.acked == 0 || self.missed_rate().is_some()
+        let has_lost = self.invalid.iter().any(|it| it.contains(UNDELIVERED));
+        self.acked == 0 || self.missed_rate().is_some() || has_lost
     }
 
     /// Whether the generator alone could explain why the run is invalid.

@@ -3,15 +3,16 @@
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ringwood_net::Log;
 use ringwood_net::client::{Client, NodeReport, Pending};
 
 use crate::control::Control;
+use crate::ledger::Ledger;
 pub use crate::offer::Target;
-use crate::stamp;
-use crate::workload::{Measured, Plan};
+use crate::workload::{self, Measured, Plan};
 
 /// A real cluster. The clients' tasks run on the generator's thread, so handing over a record needs
 /// no cross-thread wake-up.
@@ -30,7 +31,7 @@ impl ClusterTarget {
         Self { clients, lanes }
     }
 
-    /// Runs [`workload::run`](crate::workload::run) on this cluster. With `stamps`, records carry their send time.
+    /// Runs [`workload::run`] on this cluster.
     ///
     /// The future is boxed so that this crate compiles the load loop. The binary is not optimised.
     #[doc(hidden)]
@@ -38,25 +39,24 @@ impl ClusterTarget {
     pub fn run<'a>(
         &'a self,
         plan: &'a Plan,
-        stamps: bool,
     ) -> Pin<Box<dyn Future<Output = io::Result<Measured>> + 'a>> {
-        Box::pin(async move { self.run_under(plan, stamps, &Control::default()).await })
+        Box::pin(async move { self.run_under(plan, &[], &Control::default()).await })
     }
 
-    /// As `run`, until `control` stops it.
+    /// As `run`, until `control` stops it. The records are owed to the readers of `ledgers`.
     #[doc(hidden)]
     #[must_use]
     pub fn run_under<'a>(
         &'a self,
         plan: &'a Plan,
-        stamps: bool,
+        ledgers: &'a [Arc<Ledger>],
         control: &'a Control,
     ) -> Pin<Box<dyn Future<Output = io::Result<Measured>> + 'a>> {
         Box::pin(async move {
             // The clients share the thread, so their polls overlap.
             let polled = || self.clients.iter().map(Client::polled_time).min();
             let before = polled().unwrap_or_default();
-            let mut measured = stamp::run(self, plan, stamps, control).await?;
+            let mut measured = workload::run_under(self, plan, ledgers, control).await?;
             let polled = polled().unwrap_or_default() - before;
             measured.looked = (measured.looked + polled).min(measured.cpu);
             Ok(measured)

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::causes::Causes;
+use crate::delivery::Delivery;
 use crate::histogram::{BEYOND_COUNT_MIN, Estimates, Summary, estimated};
 use crate::reading::Reading;
 use crate::report::{KAFKA_DURABILITY, LEADERS_UNKNOWN, Report};
@@ -81,7 +82,7 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.write_with(f, std::iter::empty(), None, None)
+        self.write_with(f, std::iter::empty(), None, None, None)
     }
 }
 
@@ -92,6 +93,7 @@ impl Report {
         f: &mut fmt::Formatter<'_>,
         rows: impl Iterator<Item = (&'a str, Summary)>,
         estimates: Option<&Estimates>,
+        delivery: Option<&Delivery>,
         causes: Option<&Causes>,
     ) -> fmt::Result {
         writeln!(f, "{}", self.load())?;
@@ -132,6 +134,9 @@ impl Report {
             (None, Some(breakdown)) => writeln!(f, "{breakdown}")?,
             (None, None) => {}
         }
+        if let Some(delivery) = delivery {
+            writeln!(f, "{delivery}")?;
+        }
         if let Some(readers) = &self.readers {
             writeln!(f, "{readers}")?;
         }
@@ -156,6 +161,11 @@ pub(crate) fn write_heading(f: &mut fmt::Formatter<'_>) -> fmt::Result {
 }
 
 pub(crate) fn write_row(f: &mut fmt::Formatter<'_>, name: &str, summary: &Summary) -> fmt::Result {
-    let figures = summary.figures().map(|it| format!("{it:>11}"));
-    writeln!(f, "{name:<9}{}", figures.concat())
+    // A long name takes room from the first column.
+    let [first, rest @ ..] = summary.figures();
+    let (width, rest) = (
+        19usize.saturating_sub(name.len()),
+        rest.map(|it| format!("{it:>11}")),
+    );
+    writeln!(f, "{name} {first:>width$}{}", rest.concat())
 }

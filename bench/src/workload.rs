@@ -18,7 +18,7 @@ use std::collections::HashSet;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -37,9 +37,11 @@ use tokio::time::{sleep, timeout};
 use crate::control::Control;
 use crate::environment::MachineTime;
 use crate::in_flight::{InFlight, Offered};
+use crate::ledger::Ledger;
 use crate::offer::Target;
 use crate::payload::Payload;
 use crate::schedule::{Arrivals, Schedule, Window, after};
+use crate::stamp::{STAMP_SIZE, stamp};
 use crate::tally::Tally;
 use crate::wait::{Spinner, Timer};
 
@@ -60,10 +62,7 @@ const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 pub const DRAIN: Duration = Duration::from_secs(35);
 
 /// How long a run that was stopped waits for its last outcomes.
-const STOP_DRAIN: Duration = Duration::from_secs(2);
-
-/// A record's first bytes, which `stamp` may overwrite. A shorter record is not timed.
-pub(crate) const STAMP_SIZE: usize = 16;
+pub(crate) const STOP_DRAIN: Duration = Duration::from_secs(2);
 
 /// Number of start offsets in the random buffer from which records are sliced.
 const SOURCE_SIZE: usize = 64 << 10;
@@ -153,19 +152,24 @@ pub struct Measured {
 /// # Errors
 /// If the schedule's timer cannot be created or read.
 pub async fn run<T: Target>(target: &T, plan: &Plan) -> io::Result<Measured> {
-    run_under(target, plan, &Control::default()).await
+    run_under(target, plan, &[], &Control::default()).await
 }
 
 /// As `run`. If `control` stops it, its window ends at that moment.
+///
+/// With `ledgers`, records carry their scheduled time, and the acknowledged ones are entered there.
 pub(crate) async fn run_under<T: Target>(
     target: &T,
     plan: &Plan,
+    ledgers: &[Arc<Ledger>],
     control: &Control,
 ) -> io::Result<Measured> {
     let source = Source::new(plan.payload.sizes(plan.seed));
     let (started, cpu, machine) = (clock::now(), thread_cpu(), MachineTime::now());
     let mut window = Window::new(started, plan.warmup, plan.duration);
-    let in_flight = RefCell::new(InFlight::new(window, plan.log_count, plan.lane_count()));
+    ledgers.iter().for_each(|ledger| ledger.open(window));
+    let none_in_flight = |window| InFlight::new(window, plan.log_count, plan.lane_count(), ledgers);
+    let in_flight = RefCell::new(none_in_flight(window));
     let mut spinner = Spinner::new(plan.spin);
     let schedule = match plan.mode {
         Mode::Open {
@@ -180,6 +184,7 @@ pub(crate) async fn run_under<T: Target>(
         schedule: &schedule,
         in_flight: &in_flight,
         source,
+        stamps: !ledgers.is_empty(),
         lane_count: plan.lane_count(),
         window,
         backpressure: Cell::new((started, started)),
@@ -220,9 +225,7 @@ pub(crate) async fn run_under<T: Target>(
     let unsent_count = schedule
         .take()
         .map_or(0, |schedule| schedule.rest_count(window));
-    let tally = in_flight
-        .replace(InFlight::new(window, plan.log_count, plan.lane_count()))
-        .give_up(ended);
+    let tally = in_flight.replace(none_in_flight(window)).give_up(ended);
     Ok(Measured {
         window,
         tally,
@@ -267,6 +270,7 @@ struct Producer<'a, T: Target> {
     schedule: &'a RefCell<Option<Schedule>>,
     in_flight: &'a RefCell<InFlight<T::Pending>>,
     source: Source,
+    stamps: bool,
     lane_count: usize,
     window: Window,
     /// Start and end of the latest period of backpressure, which does not count as slip. The period
@@ -345,11 +349,14 @@ impl<T: Target> Producer<'_, T> {
     async fn offer(&self, number: u64, planned: Option<Nanos>) {
         let lane =
             usize::try_from(number % self.lane_count as u64).expect("a lane index fits in usize");
-        let record = self.source.record(number);
+        let mut record = self.source.record(number);
         let size = record.len();
         let sent = clock::now();
         let planned = planned.unwrap_or(sent);
         assert!(planned <= sent, "nothing is sent before it is due");
+        if self.stamps {
+            record = stamp(record, planned);
+        }
         let mut offer = pin!(self.target.offer(lane, record));
         let mut has_room = true;
         let pending = poll_fn(|context| {
@@ -438,7 +445,7 @@ pub fn is_generated(record: &[u8]) -> bool {
 }
 
 /// CPU time of the calling thread.
-fn thread_cpu() -> Duration {
+pub(crate) fn thread_cpu() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(
         u64::try_from(time.tv_sec).expect("CPU time is not negative"),
@@ -606,6 +613,34 @@ mod tests {
         );
         let slip = measured.tally.slip.percentile(Share::P99).unwrap();
         assert!(slip.0 >= 150_000_000, "{slip}");
+    }
+
+    /// A target that is late once, and delivers only the records of the first log.
+    struct Lossy(Late, Arc<Ledger>);
+
+    impl Target for Lossy {
+        type Pending = <FakeTarget as Target>::Pending;
+
+        async fn offer(&self, lane: usize, record: Bytes) -> Self::Pending {
+            if lane == 0 {
+                self.1
+                    .on_arrived(crate::stamp::planned_at(&record).unwrap());
+            }
+            self.0.offer(lane, record).await
+        }
+    }
+
+    #[tokio::test]
+    async fn records_carry_their_scheduled_time_and_are_owed_once_acknowledged() {
+        let (fake, ledger) = (FakeTarget::default(), Arc::new(Ledger::new(vec![1, 3])));
+        let target = Lossy(Late(fake.clone(), 0.into()), Arc::clone(&ledger));
+        let (mut plan, ledgers, control) = (plan(OPEN), [ledger], Control::default());
+        plan.log_count = 2;
+        tokio::select! {
+            _ = run_under(&target, &plan, &ledgers, &control) => {}
+            () = fake.serve(None) => {}
+        }
+        assert_eq!(ledgers[0].missing_count(), 3 * 5_500);
     }
 
     /// A target that never acknowledges.

@@ -77,7 +77,8 @@ pub(super) fn write_latencies(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) ->
         f,
         "<h2>Latency by load</h2>\n\
          <p class=\"note\">Latency counts from an append's scheduled time to its \
-         acknowledgement, so it includes queueing behind a stall. Percentiles with fewer than \
+         acknowledgement, so it includes queueing behind a stall. Delivery counts from the same \
+         time until a subscriber has the record. Percentiles with fewer than \
          {BEYOND_COUNT_MIN} samples above them are marked ~, and not plotted. \
          Hiccups are the delays of a thread \
          that only sleeps: a tail that they match is the machine's, not Ringwood's.</p>\n\
@@ -90,6 +91,7 @@ pub(super) fn write_latencies(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) ->
             run,
             hiccups,
             append_to_reader,
+            delivery,
             estimates,
             ..
         } = load.median_run();
@@ -108,6 +110,7 @@ pub(super) fn write_latencies(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) ->
         let rate = Cell::Figure(Some(run.acked_per_s));
         let response = ("response", run.response_estimates());
         once(row(&load.name, rate, response, run.verdict()))
+            .chain(delivery.map(|it| below("\u{2003}delivery", ("delivery", it.summary))))
             .chain(append_to_reader.map(|it| below("\u{2003}append to reader", ("reader", *it))))
             .chain(hiccups.map(|it| below("\u{2003}hiccups", ("hiccup", it.summary))))
     });
@@ -150,7 +153,9 @@ fn write_grouped(
 /// Plots latency by percentile for each load, and the floor's p50 and p99.
 fn distributions(loads: &[Load<'_>]) -> Plot {
     let runs = || loads.iter().map(Load::median_run);
-    let longest = runs().map(|paired| &paired.run.distribution);
+    let longest = runs().flat_map(|paired| {
+        once(&paired.run.distribution).chain(paired.delivery.map(|it| &it.distribution))
+    });
     let longest = longest.max_by_key(|points| points.len());
     let points = longest.into_iter().flatten().map(|point| point.percent);
     let points: Vec<f64> = points.collect();
@@ -159,7 +164,12 @@ fn distributions(loads: &[Load<'_>]) -> Plot {
         points.iter().map(|it| Some(at(it)?.us)).collect()
     };
     let of_loads = loads.iter().enumerate().flat_map(|(colour, load)| {
-        let RunWithFloor { run, hiccups, .. } = load.median_run();
+        let RunWithFloor {
+            run,
+            hiccups,
+            delivery,
+            ..
+        } = load.median_run();
         let curve = |name, known, style| Curve {
             name,
             us: at_points(known),
@@ -167,7 +177,9 @@ fn distributions(loads: &[Load<'_>]) -> Plot {
             colour,
         };
         let name = format!("hiccups during {}", load.name);
+        let delivered = format!("{}, delivery", load.label());
         once(curve(load.label(), &run.distribution, LineStyle::Line))
+            .chain(delivery.map(|it| curve(delivered, &it.distribution, LineStyle::Dashes)))
             .chain(hiccups.map(|it| curve(name, &it.distribution, LineStyle::Dotted)))
     });
     let of_floor = runs().find_map(|paired| paired.floor).map(|floor| Curve {

@@ -19,8 +19,9 @@ use std::fmt::{self, Display};
 use self::escape::Text;
 use self::plot::{Curve, LineStyle, Plot, XAxis};
 use self::table::{Cell, Row, Table};
-use crate::findings::Findings;
-use crate::hiccups::Hiccups;
+use crate::annotated::Annotated;
+use crate::findings::{Document, Findings};
+use crate::histogram::Share;
 use crate::report::Report;
 use crate::sweep::Sweep;
 
@@ -66,7 +67,7 @@ impl Display for Html<'_> {
         loads::write_latencies(f, &loads)?;
         self.0
             .sweeps()
-            .try_for_each(|(sweep, hiccups)| write_sweep(f, sweep, hiccups))?;
+            .try_for_each(|(sweep, all)| write_sweep(f, sweep, all))?;
         loads::write_time(f, &loads)?;
         loads::write_breakdowns(f, &loads)?;
         self.0
@@ -100,8 +101,12 @@ impl Html<'_> {
     }
 }
 
-fn write_sweep(f: &mut fmt::Formatter<'_>, sweep: &Sweep, hiccups: &[Hiccups]) -> fmt::Result {
-    let runs = &sweep.runs;
+fn write_sweep(
+    f: &mut fmt::Formatter<'_>,
+    sweep: &Sweep,
+    all: &Annotated<Document>,
+) -> fmt::Result {
+    let (runs, hiccups) = (&sweep.runs, &all.hiccups);
     let curve = |name: &str, style, colour, us: fn(&Report) -> Option<f64>| Curve {
         name: name.into(),
         us: runs.iter().map(us).collect(),
@@ -109,7 +114,7 @@ fn write_sweep(f: &mut fmt::Formatter<'_>, sweep: &Sweep, hiccups: &[Hiccups]) -
         colour,
     };
     let rate = |run: &Report| run.rate_per_s.unwrap_or(0) as f64;
-    let plot = Plot {
+    let mut plot = Plot {
         caption: "Latency by rate".into(),
         x_axis: XAxis::Rate,
         points: runs.iter().map(rate).collect(),
@@ -134,6 +139,19 @@ fn write_sweep(f: &mut fmt::Formatter<'_>, sweep: &Sweep, hiccups: &[Hiccups]) -
         mark: sweep.knee_per_s.map(|rate| (rate as f64, "knee")),
         range_us: None,
     };
+    if let Some(first) = all.delivery.first() {
+        plot.curves
+            .extend([(Share::P50, 0), (Share::P99, 2)].map(|(share, colour)| {
+                Curve {
+                    name: format!("{share} of delivery to {}", first.audience()),
+                    us: (0..runs.len())
+                        .map(|at| all.delivery.get(at)?.summary.at(share))
+                        .collect(),
+                    style: LineStyle::Dashes,
+                    colour,
+                }
+            }));
+    }
     let row = |line: crate::runs::RunLine| Row {
         name: line.name,
         cells: [Cell::Figure(Some(line.acked_per_s))]

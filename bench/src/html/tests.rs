@@ -121,6 +121,25 @@ fn markup_in_names_is_escaped() {
 }
 
 #[test]
+fn a_saved_run_with_subscribers_is_a_load_of_its_own_and_shows_delivery() {
+    let (run, mut findings) = (
+        crate::delivery::tests::subscribed(7, 0),
+        Findings::default(),
+    );
+    findings.add(Document::Run(run.document.clone().into()));
+    let sweep = run.clone().map(|it| Sweep::new(vec![it]));
+    for saved in [serde_json::to_string(&run), serde_json::to_string(&sweep)] {
+        findings.add_annotated(Document::read_annotated(&saved.unwrap()).unwrap().remove(0));
+    }
+    let page = Html(&findings).to_string();
+    assert!(page.contains("2 subscribers, delivery</dt><dd><b>p99 7"));
+    assert!(page.contains("\u{2003}delivery</th>"));
+    for (plot, curve) in plots(&elements(&page)).iter().zip([2, 5]) {
+        assert_eq!(plot["curves"][curve]["us"][0], 7_000.063, "{plot}");
+    }
+}
+
+#[test]
 fn empty_findings_give_a_valid_page() {
     let page = Html(&Findings::default()).to_string();
     assert_eq!(plots(&elements(&page)), [Value::Null; 0]);

@@ -85,7 +85,7 @@ pub(crate) struct Fetched {
     pub(crate) count: u64,
     /// Of the values. Compressed records count with their compressed size.
     pub(crate) size: u64,
-    /// The send times of the stamped records.
+    /// The scheduled times of the stamped records.
     pub(crate) stamps: Vec<Nanos>,
 }
 
@@ -218,7 +218,7 @@ pub(super) fn read(batches: Bytes, next: &mut u64) -> io::Result<Fetched> {
                 if base.wrapping_add(delta).cast_unsigned() >= *next {
                     fetched.count += 1;
                     fetched.size += value.len() as u64;
-                    fetched.stamps.extend(stamp::sent_at(value));
+                    fetched.stamps.extend(stamp::planned_at(value));
                 }
             }
         }

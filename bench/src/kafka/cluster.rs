@@ -58,7 +58,7 @@ pub struct Cluster {
     bootstrap: Arc<[String]>,
     partitions: Arc<[Partition]>,
     security: Arc<Security>,
-    timeout: Duration,
+    pub(super) timeout: Duration,
 }
 
 struct Metadata {
@@ -143,7 +143,7 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn partitions(&self) -> &[Partition] {
+    pub(crate) fn partitions(&self) -> &[Partition] {
         &self.partitions
     }
 

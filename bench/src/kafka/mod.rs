@@ -28,8 +28,8 @@ use self::producer::{Pending, Producer};
 pub(crate) use self::reader::Reader;
 pub use self::security::{Login, Mechanism, Security};
 use crate::control::Control;
+use crate::ledger::Ledger;
 use crate::report::{KAFKA_DURABILITY, LEADERS_UNKNOWN, Report};
-use crate::stamp;
 use crate::target::Target;
 use crate::workload::{self, Measured, Plan};
 
@@ -38,7 +38,7 @@ use crate::workload::{self, Measured, Plan};
 pub enum Batching {
     /// Records gather while requests are in flight. A batch ends once it has this many bytes.
     UpTo(usize),
-    /// The same batches are sent again and again. They carry no send times.
+    /// The same batches are sent again and again. They carry no scheduled times.
     Prepared(Prepared),
 }
 
@@ -84,14 +84,15 @@ impl KafkaTarget {
     pub fn run<'a>(
         &'a self,
         plan: &'a Plan,
-        stamps: bool,
+        ledgers: &'a [Arc<Ledger>],
         control: &'a Control,
     ) -> Pin<Box<dyn Future<Output = io::Result<Measured>> + 'a>> {
         let Batching::Prepared(prepared) = &self.batching else {
-            return Box::pin(stamp::run(self, plan, stamps, control));
+            return Box::pin(workload::run_under(self, plan, ledgers, control));
         };
         Box::pin(async {
-            let mut measured = workload::run_under(self, &prepared.plan(plan), control).await?;
+            let mut measured =
+                workload::run_under(self, &prepared.plan(plan), &[], control).await?;
             prepared.count_records(&mut measured);
             Ok(measured)
         })

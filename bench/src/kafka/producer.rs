@@ -275,10 +275,7 @@ async fn init_producer(stream: &mut Stream) -> io::Result<(i64, i16)> {
         request.put_i32(REQUEST_TIMEOUT_MS);
         let mut reply = wire::call(stream, request).await?;
         let _throttle_time = reply.i32()?;
-        let is_loading = reply
-            .0
-            .starts_with(&COORDINATOR_LOAD_IN_PROGRESS.to_be_bytes());
-        if !is_loading {
+        if !reply.skip_code(COORDINATOR_LOAD_IN_PROGRESS) {
             reply.success("get a producer id")?;
             return Ok((reply.i64()?, reply.i16()?));
         }

@@ -134,6 +134,11 @@ impl Reply {
         }
     }
 
+    /// Reads an error code only if it is `code`, and returns whether it was.
+    pub(super) fn skip_code(&mut self, code: i16) -> bool {
+        self.0.starts_with(&code.to_be_bytes()) && self.i16().is_ok()
+    }
+
     /// Skips to the fields of the first partition of the first topic.
     pub(super) fn first_partition(&mut self) -> io::Result<()> {
         let (_topic_count, _name, _partition_count, _index) =

@@ -35,6 +35,12 @@ fn bench_readers_follow_the_end_or_loop_over_the_whole_log() {
     assert!(records > acked / 2 && records <= 2 * 750, "{report:#}");
     assert_eq!(number(&report, "bytes"), Some(256 * records));
     assert_eq!(number(&report, "errors"), Some(0));
+    assert_eq!(report["append_to_reader"][0]["count"], 2 * acked);
+
+    // Without a warm-up, the subscribers must be in place before the first record.
+    let report = measure(&dev, "--warmup 0s --scratch --logs 5 --subscribers 3");
+    let delivery = &report["delivery"][0];
+    assert_eq!([&delivery["count"], &delivery["missing"]], [1_500, 0]);
 
     let scan = "--warmup 0s --readers 1 --read-from start";
     // The reader loops, so it gets more records than the log holds, unless the host stalls.
@@ -96,6 +102,8 @@ fn an_interrupted_bench_prints_and_saves_a_result_that_can_be_compared() {
     std::fs::write(fleet.dir("a.json"), &output.stdout).unwrap();
     let same = fleet.json("bench compare a.json a.json --fail-if-worse");
     assert_eq!(same["rows"][0]["before"]["median"], report["acked_per_s"]);
+    let strict = "bench compare a.json a.json --fail-if-unknown";
+    fleet.fails(4, strict, "cannot be judged");
     // A shorter run can be acknowledged all at once, which counts as a stall and not as a backlog.
     let too_fast = "bench --log a --rate 100M --payload 0 --warmup 0s --duration 100ms";
     fleet.fails(

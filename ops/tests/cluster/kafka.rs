@@ -127,8 +127,10 @@ fn bench_writes_and_reads_over_the_kafka_protocol() {
         "a does not name a partition",
     );
     let report = brokers.fleet.json(&format!(
-        "{bench} --logs 3 --rate 600 --readers 3 --timeout 60s"
+        "{bench} --logs 3 --rate 600 --readers 3 --subscribers 2 --timeout 60s"
     ));
+    let delivery = &report["delivery"][0];
+    assert_eq!([&delivery["count"], &delivery["missing"]], [1_200, 0]);
     assert_eq!(report["durability"], "acks=all");
     let stored: usize = (0..3)
         .map(|index| {

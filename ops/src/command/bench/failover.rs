@@ -307,7 +307,7 @@ impl Cluster<'_> {
         {
             tokio::time::sleep_until((thawed_at + SLOW_DISK_MEMORY).into()).await;
         }
-        let load = self.target.run(plan, false);
+        let load = self.target.run(plan);
         let (measured, (watch, failed)) = tokio::join!(load, async {
             tokio::time::sleep(plan.warmup).await;
             let watch = self.disk_probe.as_ref().map(Witness::watch);

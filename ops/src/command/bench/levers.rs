@@ -261,7 +261,7 @@ impl Bench {
         let logs = [LOG.to_string()];
         let target = ClusterTarget::new(vec![cluster.client.clone()], logs.to_vec());
         let before = cluster.children.cpu_time()?;
-        let measured = target.run(&plan, false).await;
+        let measured = target.run(&plan).await;
         let measured = measured.map_err(bench::timer_failure)?;
         let cpu = cluster.children.cpu_time()?.saturating_sub(before);
         let environment = self.environment.clone();

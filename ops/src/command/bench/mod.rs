@@ -25,18 +25,20 @@ use std::time::{Duration, SystemTime};
 use ringwood_bench::annotated::Annotated;
 use ringwood_bench::causes::Causes;
 use ringwood_bench::control::Control;
+use ringwood_bench::delivery::Received;
 use ringwood_bench::environment::{Environment, command_line};
 use ringwood_bench::floor::{self, FloorError, FloorOptions};
 use ringwood_bench::floor_report::FloorReport;
 use ringwood_bench::hiccups::Meter;
 use ringwood_bench::intervals::Intervals;
 use ringwood_bench::kafka::Compression;
-use ringwood_bench::objective::{Objective, ObjectiveReport, Search};
+use ringwood_bench::objective::{Objective, Search};
 use ringwood_bench::payload::Payload;
-use ringwood_bench::readers::{ReadFrom, Readers};
+use ringwood_bench::readers::{Group, ReadFrom, Readers};
 use ringwood_bench::repeats::Repeats;
 use ringwood_bench::report::Report;
 use ringwood_bench::schedule::{Arrivals, RATE_MAX, Window};
+use ringwood_bench::stamp::STAMP_SIZE;
 use ringwood_bench::sweep::{Ladder, Sweep};
 use ringwood_bench::workload::{Mode, Plan};
 use ringwood_core::limits::GROUP_COUNT_MAX;
@@ -82,12 +84,14 @@ pub(super) const GRACE: Duration = Duration::from_secs(5);
 ///   response  scheduled to acknowledged
 ///   service   sent to acknowledged
 ///   slip      scheduled to sent: the load generator's own delay
-///   reader    sent to received by a reader that follows the log (--readers; records from 16 B)
+///   delivery  scheduled to received by a subscriber, which follows all logs (--subscribers)
+///   reader    scheduled to received by a reader that follows one log (--readers; records from 16 B)
 ///   hiccup    delays of a thread that only sleeps: the machine's stalls, not Ringwood's
 ///
 /// A run is marked invalid if errors or a lasting backlog keep it below 99.9 % of its rate, if slip
-/// is most of p50 or p99 response, or if the generator ran out of CPU. Less slip, or halves of a run
-/// that differ, give a caution. ~ marks a percentile with fewer than 100 samples above it.
+/// is most of p50 or p99 response, if the generator ran out of CPU, or if a subscriber missed a
+/// record. Less slip, or halves of a run that differ, give a caution. ~ marks a percentile with
+/// fewer than 100 samples above it.
 ///
 /// --floor needs no cluster. It measures the lowest latency that this machine allows a durable
 /// append: two loopback round trips plus one of three concurrent 4 KiB durable writes.
@@ -105,6 +109,7 @@ Examples:
   ringwood bench --rate 20000 --arrivals poisson --seed 7 --repeats 5
   ringwood bench --sweep rate=10k..1M:x1.5 --duration 5s
   ringwood bench --payload 64..4KiB:lognormal --producers 4 --hdr-log run.hlog
+  ringwood bench --scratch --logs 100 --payload 1KiB --subscribers 4
   ringwood bench --rate 2000 --readers 1 --read-from start
   ringwood bench --kafka 127.0.0.1:9092 --logs 6 --closed --concurrency 4096 --readers 6
   ringwood bench --kafka 127.0.0.1:9092 --rate 2000000 --prepared 1000 --json-records --compression zstd
@@ -156,6 +161,14 @@ pub(crate) struct Args {
     #[arg(long, value_name = "WHEN", default_value = "adaptive", value_parser = super::serve::parse_spin)]
     #[arg(conflicts_with_all = ["kafka", "floor"])]
     spin: SpinMode,
+
+    /// Number of subscribers, each following all of the logs, 0 to 256
+    ///
+    /// After the load, the run waits for their last records until none has arrived for --timeout
+    /// (30s by default). A missing record counts with its age at that time.
+    #[arg(long, value_name = "N", default_value = "0", conflicts_with_all = ["prepared", "floor"])]
+    #[arg(value_parser = count_in::<usize>(0..=256))]
+    subscribers: usize,
 
     /// Number of concurrent readers, each reading one of the logs, 0 to 256
     #[arg(long, value_name = "N", default_value = "0")]
@@ -254,7 +267,8 @@ pub(crate) struct Args {
     /// Find the highest rate that meets a latency objective, such as p99=5ms
     ///
     /// Accepts p50, p90, p99, p99.9 and p99.99, and starts at --rate. Each run lasts until it has
-    /// enough samples; rates that need over a minute are skipped.
+    /// enough samples; rates that need over a minute are skipped. With --subscribers, delivery must
+    /// meet the objective too.
     #[arg(long, value_name = "PERCENTILE=DURATION", value_parser = parse_objective)]
     #[arg(conflicts_with_all = ["sweep", "closed", "repeats"])]
     slo: Option<Objective>,
@@ -282,6 +296,14 @@ enum Subcommand {
 impl Args {
     /// Rejects flag combinations that clap cannot check.
     fn check(&self) -> Result<(), Failure> {
+        let is_short = |size: &usize| *size < STAMP_SIZE;
+        if self.subscribers > 0 && self.payload.sizes(self.seed).iter().any(is_short) {
+            let cause =
+                format!("--subscribers cannot time records of less than {STAMP_SIZE} bytes");
+            return Err(
+                Failure::new(Exit::Usage, cause).fix("raise the smallest size in --payload")
+            );
+        }
         let cause = match self.arrivals {
             ArrivalPattern::Poisson if self.closed => {
                 "--arrivals poisson cannot be used with --closed"
@@ -486,9 +508,7 @@ impl<'a> Bench<'a> {
                 output::message("interrupted, so the search is incomplete");
                 match runs.document.is_empty() {
                     true => self.print(&run?)?,
-                    false => {
-                        self.print(&runs.map(|runs| ObjectiveReport::new(objective, search, runs)))?
-                    }
+                    false => self.print(&objective.report(search, runs))?,
                 }
                 return Ok(Exit::Interrupted);
             }
@@ -498,10 +518,10 @@ impl<'a> Bench<'a> {
                 self.print(&run)?;
                 return Err(nothing_acked(&run.document));
             }
-            search.learn(rate, objective.missed_by(&run.document).is_none());
+            search.learn(rate, objective.missed_by_annotated(&run).is_none());
             runs.push(run);
         }
-        let report = runs.map(|runs| ObjectiveReport::new(objective, search, runs));
+        let report = objective.report(search, runs);
         self.print(&report)?;
         match search.held() {
             Some(_) => Ok(Exit::Ok),
@@ -523,7 +543,11 @@ impl<'a> Bench<'a> {
             round_trip = self.target.round_trip(&self.args.log[0]) => round_trip,
             () = self.sleep(ROUND_TRIP_TIMEOUT) => None,
         };
-        let readers = self.target.start_readers(self.args, self.global).await?;
+        let readers = Group::Readers(self.args.readers, self.args.read_from);
+        let readers = self.start(readers).await?;
+        let subscribers = self
+            .start(Group::Subscribers(self.args.subscribers))
+            .await?;
         let window = Window::new(clock::now(), plan.warmup, plan.duration);
         if let Some(readers) = &readers {
             readers.count_in(window);
@@ -538,13 +562,18 @@ impl<'a> Bench<'a> {
             self.sleep(Duration::from_nanos(rest.0)).await;
             Ok(before)
         };
-        let stamps = matches!((&readers, self.args.read_from), (Some(_), ReadFrom::End));
+        let ledgers = readers
+            .iter()
+            .chain(&subscribers)
+            .filter_map(Readers::ledger);
+        let ledgers = Vec::from_iter(ledgers);
         let batch = self.args.prepared.unwrap_or(1) as u64;
         let progress = progress::show(plan, &self.control, batch);
-        let run = self.target.run(plan, stamps, &self.control);
+        let run = self.target.run(plan, &ledgers, &self.control);
         let (measured, (before, epochs)) = tokio::try_join!(run, warm).map_err(timer_failure)?;
         drop(progress);
-        let (hiccups, reading) = (meter.end(), readers.map(Readers::end_timed));
+        let hiccups = meter.end();
+        let (readers, subscribers) = tokio::join!(self.finish(readers), self.finish(subscribers));
         if measured.window.duration().is_zero() {
             return Err(Failure::new(
                 Exit::Interrupted,
@@ -568,14 +597,24 @@ impl<'a> Bench<'a> {
             Target::Native(..) => report.causes.push(causes),
             Target::Kafka(target) => target.complete(&mut report.document, epochs).await,
         }
-        let (reading, delivery) = reading.unzip();
-        report.document.readers = reading;
-        report.add_latencies(
-            &measured.tally,
-            &delivery.unwrap_or_default(),
-            Some(hiccups),
-        );
+        let (readers, subscribers) = (readers.as_ref(), subscribers.as_ref());
+        report.add_latencies(&measured.tally, readers, subscribers, Some(hiccups));
         Ok(report)
+    }
+
+    async fn start(&self, group: Group) -> Result<Option<Readers>, Failure> {
+        tokio::select! {
+            readers = self.target.start_readers(group, self.args, self.global) => readers,
+            () = self.control.stopped() => Ok(None),
+        }
+    }
+
+    async fn finish(&self, readers: Option<Readers>) -> Option<Received> {
+        Some(
+            readers?
+                .finish(self.global.append_timeout(), &self.control)
+                .await,
+        )
     }
 
     async fn sleep(&self, span: Duration) {

@@ -70,10 +70,11 @@ const QUICK: Suite = Suite {
 };
 
 /// The loads of `--kafka`, with their number of partitions. Each gets a topic of its own.
-const KAFKA: [(usize, &str); 7] = [
+const KAFKA: [(usize, &str); 8] = [
     (1, "--closed --concurrency 1 --readers 1"),
     (1, "--rate 1000 --readers 1"),
     (6, "--rate 50000 --readers 6"),
+    (100, "--rate 5000 --payload 1KiB --subscribers 4"),
     (100, "--closed --concurrency 64000 --prepared 64"),
     (
         6,
@@ -93,8 +94,9 @@ const KAFKA: [(usize, &str); 7] = [
 /// one self-contained file, updated after each measurement. Takes about ten minutes and up to 15
 /// GiB of temporary disk space; --quick halves both.
 ///
-/// --kafka measures a running Kafka cluster instead: latency, large and compressed batches, and a
-/// sweep. Each load creates a topic named ringwood-bench-..., and deletes it afterwards.
+/// --kafka measures a running Kafka cluster instead: latency, delivery, large and compressed
+/// batches, and a sweep. Each load creates a topic named ringwood-bench-..., and deletes it
+/// afterwards.
 ///
 /// --from builds the report from saved output of 'bench -o json' or 'bench report -o json'. Each
 /// run with one append in flight is compared with the floor measurement that precedes it.

@@ -1,11 +1,13 @@
 //! The system under load: a Ringwood cluster through its own protocol, or any Kafka broker.
 
 use std::io;
+use std::sync::Arc;
 
 use ringwood_bench::causes::{self, Snapshot};
 use ringwood_bench::control::Control;
 use ringwood_bench::kafka::{Batching, Cluster, KafkaTarget, Partition, Prepared, Shape};
-use ringwood_bench::readers::{Readers, StartError};
+use ringwood_bench::ledger::Ledger;
+use ringwood_bench::readers::{Group, Readers, StartError};
 use ringwood_bench::target::ClusterTarget;
 use ringwood_bench::workload::{Measured, Plan};
 use ringwood_core::id::Nanos;
@@ -80,17 +82,17 @@ impl Target {
         Ok(Self::native(clients.collect(), args.log.clone()))
     }
 
-    /// With `stamps`, records carry their send time.
+    /// The records are owed to the readers of `ledgers`.
     pub(super) async fn run(
         &self,
         plan: &Plan,
-        stamps: bool,
+        ledgers: &[Arc<Ledger>],
         control: &Control,
     ) -> io::Result<Measured> {
         match self {
-            Self::Native(target, _) => target.run_under(plan, stamps, control).await,
+            Self::Native(target, _) => target.run_under(plan, ledgers, control).await,
             Self::Kafka(target) => {
-                let measured = target.run(plan, stamps, control).await;
+                let measured = target.run(plan, ledgers, control).await;
                 target
                     .first_error()
                     .inspect(|error| output::message(format!("a producer failed: {error}")));
@@ -124,10 +126,11 @@ impl Target {
 
     pub(super) async fn start_readers(
         &self,
+        group: Group,
         args: &Args,
         global: &Global,
     ) -> Result<Option<Readers>, Failure> {
-        let (count, global) = (args.readers, global.clone());
+        let (count, global) = (group.count(), global.clone());
         let open = async move || {
             let mut clients = Vec::new();
             while clients.len() < count {
@@ -137,10 +140,8 @@ impl Target {
         };
         let started = match self {
             _ if count == 0 => return Ok(None),
-            Self::Native(..) => Readers::start(args.log.clone(), args.read_from, open).await,
-            Self::Kafka(target) => {
-                Readers::start_kafka(target.cluster(), count, args.read_from).await
-            }
+            Self::Native(..) => Readers::start_native(args.log.clone(), group, open).await,
+            Self::Kafka(target) => Readers::start_kafka(target.cluster(), group).await,
         };
         started.map(Some).map_err(|error| match error {
             StartError::Thread(error) => Failure::new(

@@ -280,7 +280,7 @@ impl TestLog {
             producer_count: 1,
             spin: SpinMode::default(),
         };
-        let measured = target.run(&plan, false).await;
+        let measured = target.run(&plan).await;
         Ok((plan, measured.map_err(bench::timer_failure)?))
     }
 
