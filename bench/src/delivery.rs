@@ -15,7 +15,7 @@ pub struct Received {
     /// From a record's scheduled time until a reader had it, or until the wait for it ended.
     pub(crate) latencies: Latencies,
     pub(crate) missing_count: u64,
-    /// The CPU time of the readers' thread, as a share of its lifetime.
+    /// The CPU time of the readers' thread, as a share of the time for which they read.
     pub(crate) busy_share: f64,
 }
 

@@ -304,7 +304,8 @@ fn run_readers(
     on_ready: Box<dyn FnOnce()>,
     end: oneshot::Receiver<()>,
 ) -> Received {
-    let (count, started) = (Rc::new(RefCell::new(count)), Instant::now());
+    let count = Rc::new(RefCell::new(count));
+    let (started, cpu) = (Instant::now(), thread_cpu());
     tasks.block_on(runtime, async {
         if from == ReadFrom::End {
             join_all(sources.iter_mut().map(|it| it.seek_end(&count))).await;
@@ -317,7 +318,7 @@ fn run_readers(
         let _ = end.await;
     });
     Received {
-        busy_share: thread_cpu().div_duration_f64(started.elapsed()),
+        busy_share: (thread_cpu() - cpu).div_duration_f64(started.elapsed()),
         ..count.take().totals(from, clock::now())
     }
 }
