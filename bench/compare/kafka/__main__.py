@@ -21,7 +21,7 @@ from typing import Any
 
 import report
 from clusters import Cluster, Failure, Tools, run_alone, start_kafka, start_ringwood
-from loads import CLIENTS, KILLING, LOADS, Sample
+from loads import CLIENTS, LOADS, ON_REQUEST, Sample
 from runner import Runner
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -41,7 +41,7 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python3 bench/compare/kafka", description=__doc__)
 
     def add(flag: str, meaning: str, default: object = None, **more: Any) -> None:
-        shown = " ".join(default) if isinstance(default, list) else default
+        shown = " ".join(map(str, default)) if isinstance(default, list) else default
         parser.add_argument(flag, help=meaning + (f" (default: {shown})" if shown else ""), default=default, **more)
 
     add("--ringwood", "the binary that serves", str(ROOT / "target/release/ringwood"), metavar="FILE")
@@ -51,7 +51,8 @@ def parse() -> argparse.Namespace:
     add("--jars", "Kafka's libraries", ROOT / "target/kafka-clients/jars", type=Path, metavar="DIR")
     add("--dir", "for temporary data, on the disk to measure", "/var/tmp")
     add("--port", "the first of 12 ports", 19400, type=int)
-    add("--loads", "the loads to run", [it for it in LOADS if it not in KILLING], nargs="+", choices=LOADS)
+    add("--loads", "the loads to run", [it for it in LOADS if it not in ON_REQUEST], nargs="+", choices=LOADS)
+    add("--rates", "records per second of the load `delivery`", [1000, 20000], nargs="+", type=int, metavar="N")
     add("--clients", "what makes the loads", list(CLIENTS), nargs="+", choices=CLIENTS)
     add("--warm-up", "no further warm-up pass starts after this time", 900, type=float, metavar="SECONDS")
     add("--rounds", "how often each system runs each load", 3, type=int, choices=range(1, 100), metavar="N")
@@ -123,7 +124,8 @@ def compare(args: argparse.Namespace, stack: ExitStack) -> None:
         path.touch()
 
     home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwood-compare-", dir=args.dir))).resolve()
-    runner = Runner(home, args.generator or args.ringwood, Tools(stack, args.jars), args.clients, args.seconds)
+    tools = Tools(stack, args.jars)
+    runner = Runner(home, args.generator or args.ringwood, tools, args.clients, args.seconds, args.rates)
     systems = {"ringwood": start_ringwood(stack, home, args.port, args.ringwood, args.shards, args.serve_flags.split())}
     if not args.baseline:
         kafka = start_kafka(stack, home, args.port + 6, args.jars)
@@ -138,7 +140,7 @@ def compare(args: argparse.Namespace, stack: ExitStack) -> None:
                     progress(f"round {number + 1}: {it.title}, {it.client}, {system}: {report.number(it.value)}")
                     samples.append(it)
             # An interrupted run keeps its results.
-            results = write_results(args, notes + runner.failures, samples)
+            results = write_results(args, notes + runner.cautions + runner.failures, samples)
     print(results)
     if runner.failures:
         raise Failure("some measurements failed")

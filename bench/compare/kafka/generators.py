@@ -58,10 +58,10 @@ class Topic:
                 self.bench(f"--rate {max(1000, 5 * self.load.partitions)}", 0.3)
                 return
 
-    def bench(self, flags: str, seconds: float) -> dict[str, Any]:
+    def bench(self, flags: str, seconds: float, warm_up_seconds: int = 0) -> dict[str, Any]:
         logs = ",".join(f"{self.name}-{index}" for index in range(self.load.partitions))
         common = f"--kafka {self.cluster.bootstrap} --log {logs} --payload {self.load.size} --timeout 60s -o json"
-        times = f"--warmup 0s --duration {round(seconds * 1000)}ms"
+        times = f"--warmup {warm_up_seconds}s --duration {round(seconds * 1000)}ms"
         report: dict[str, Any] = json.loads(run([self.generator, "bench", *f"{common} {times} {flags}".split()]))
         readers = report["readers"]
         error = readers["first_error"] if readers else None

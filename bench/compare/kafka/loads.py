@@ -20,7 +20,7 @@ class Load(NamedTuple):
     # The title of a second measurement.
     second_title: str = ""
     kind: Literal[
-        "produce", "latency", "catch-up", "compacted",
+        "produce", "latency", "delivery", "catch-up", "compacted",
         "transactions", "failover", "leader", "quiet",
     ] = "produce"
     # It takes long to set up and runs no further code, so the warm-up and `flush.messages=1` leave it out.
@@ -30,6 +30,7 @@ class Load(NamedTuple):
 SMALL = "--prepared 60 --concurrency 36000"
 LARGE = "--prepared 250 --concurrency 9000", "batch.size=262144"
 LOADS = {
+    "delivery": Load("delivery", 100, 1024, "", kind="delivery"),
     "small": Load("produce 256 B, 1 partition", 1, 256, "--prepared 60 --concurrency 600"),
     "wide": Load("produce 256 B, 100 partitions", 100, 256, SMALL, "", "consume 256 B, 100 partitions"),
     "large": Load("produce 1 KiB in 256 KiB batches", 6, 1024, *LARGE, "consume 1 KiB"),
@@ -46,8 +47,8 @@ LOADS = {
     "transactions": Load("transactions, 1 producer", 6, 256, "", "", "transactions, 16 producers", "transactions"),
     "failover": Load("longest gap in offset commits", 6, 256, "", "", "longest gap in transactions", "failover", True),
 }
-# These kill servers, and a JVM that starts again is cold. So they run only on request.
-KILLING = ["leader", "failover"]
+# Delivery has a table of its own. The others kill servers, and a JVM that starts again is cold.
+ON_REQUEST = ["delivery", "leader", "failover"]
 
 
 @dataclass

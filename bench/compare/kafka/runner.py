@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 import generators
@@ -25,14 +26,23 @@ QUIET_WARM_UP_S = 20
 LIVE_RATE = 30_000
 COMPACTION_TIMEOUT_S = 180
 TRANSACTIONAL_PRODUCER_COUNT = 16
+SUBSCRIBER_COUNTS = 1, 4
+# Clients connect during this time.
+DELIVERY_WARM_UP_S = 1
+# `ringwood bench` needs 10,000 records for a p99.
+DELIVERY_COUNT_MIN = 10_500
 
 
 class Runner:
-    def __init__(self, home: Path, generator: str, tools: Tools, clients: list[str], seconds: float) -> None:
+    def __init__(
+        self, home: Path, generator: str, tools: Tools, clients: list[str], seconds: float, delivery_rates: list[int]
+    ) -> None:
         self.home, self.generator, self.tools, self.clients = home, generator, tools, clients
         self.seconds = self.measured_seconds = seconds
         self.topic_count = self.group_count = 0
+        self.delivery_rates = delivery_rates
         self.failures: list[str] = []
+        self.cautions: list[str] = []
         # The tools take a number of records, not a time, so each run is sized by the rate of the one before.
         self.rates: dict[tuple[str, str], dict[str, float]] = {}
         for name in LOADS:
@@ -47,7 +57,7 @@ class Runner:
         if system == "kafka-flush" and self.load.is_long:
             return []
         kinds = {
-            "produce": self.produce_then_consume, "latency": self.latency,
+            "produce": self.produce_then_consume, "latency": self.latency, "delivery": self.delivery,
             "catch-up": self.catch_up, "compacted": self.compacted, "transactions": self.transactions,
             "failover": self.failover, "leader": self.leader, "quiet": self.quiet,
         }
@@ -88,7 +98,7 @@ class Runner:
         cpu = (self.cluster.cpu_seconds() - cpu_before) * 1e6 / self.count
         disk_after = device_bytes_written(self.home) if counts_disk else None
         disk = None if disk_after is None or disk_before is None else (disk_after - disk_before) / self.count
-        is_latency = self.load.kind in ("latency", "quiet")
+        is_latency = self.load.kind in ("latency", "delivery", "quiet")
         self.rates.setdefault((client, title), {})[self.system] = 1000 / value if is_latency else value
         return Sample(self.system, client, title, value, is_latency, cpu, disk, resident)
 
@@ -150,6 +160,29 @@ class Runner:
         with self.topic() as topic:
             for client in self.clients:
                 yield self.measure(client, self.load.title, partial(work, client, topic), writes=True)
+
+    def delivery(self) -> Iterator[Sample]:
+        """The servers' CPU time counts per produced record, and is shown in the row of the p50."""
+        times = {}
+
+        def work(topic: Topic, rate: int, count: int, title: str) -> tuple[int, float]:
+            seconds = self.seconds if self.is_warm_up else max(self.seconds, DELIVERY_COUNT_MIN / rate)
+            report = topic.bench(f"--rate {rate} --subscribers {count}", seconds, DELIVERY_WARM_UP_S)
+            if report["delivery"][0]["missing"]:
+                raise Failure(report["invalid"])
+            if report["invalid"] and not self.is_warm_up:
+                self.cautions.append(f"INVALID: {self.system}, {title}: {report['invalid']}")
+            times.update(report["estimates"][0]["delivery"])
+            return report["acked"] + rate * DELIVERY_WARM_UP_S, milliseconds(times, "p50")
+
+        with self.topic() as topic:
+            for rate, count in product(self.delivery_rates, SUBSCRIBER_COUNTS):
+                title = f"{rate:,}/s to {count} subscriber{'s' * (count > 1)}"
+                sample = self.measure("bench", f"{title}, p50", partial(work, topic, rate, count, title), writes=True)
+                yield sample
+                # A p99 varies too much to show whether the JVMs are warm.
+                if not self.is_warm_up:
+                    yield Sample(self.system, "bench", f"{title}, p99", milliseconds(times, "p99"), True, None, None, None)
 
     def catch_up(self) -> Iterator[Sample]:
         """Each client gets a topic that nobody has read, so that no cache of the servers has its records."""
