@@ -64,7 +64,7 @@ fn a_slow_link_carries_each_record_once() {
 
 /// In this order, each succeeds without a longer `--timeout`.
 const COMMANDS: &str = "\
-    status; gossip; cluster show; cluster set --heal-after 1h -y; cluster upgrade -y; cluster set --archive ARCHIVE -y; \
+    status; gossip members; cluster show; cluster set --heal-after 1h -y; cluster upgrade -y; cluster set --archive ARCHIVE -y; \
     log create a b -y; append a; read a; tail a --from 0 --count 1; log list; log describe a; \
     log alter a --retain-for 7d -y; log fence b 3 -y; log trim a --before 1 -y; log accept-loss a --dry-run; \
     leader transfer a n2 -y; leader balance -y; log delete b -y; \
@@ -107,7 +107,12 @@ fn every_command_works_across_continents() {
         let kafka = format!("--kafka {} --kafka-advertise {}", own[4 + at], far(4 + at));
         start(&mut fleet, at, &kafka);
     }
-    eventually("the cluster is healthy", || fleet.succeeds("status"));
+    // A log has no leader for a few round trips while it is being balanced.
+    assert!(
+        (0..60).any(|_| fleet.succeeds("status")),
+        "{:?}",
+        fleet.output("status")
+    );
     let mut failures = Vec::new();
     for line in COMMANDS.split("; ") {
         let began = Instant::now();

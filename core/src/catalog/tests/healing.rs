@@ -227,6 +227,18 @@ fn a_running_node_is_rebuilt_only_if_it_is_cut_off_from_a_majority() {
 fn a_node_keeps_the_logs_whose_majorities_it_reaches() {
     let mut it = Watched::new(Cluster::in_racks("abcabc"));
     it.cluster.create_topic("t", 24, replicas(3));
+    // One of the node's logs gets another peer in the same rack.
+    let log = (1..=24)
+        .rfind(|log| it.cluster.holders(*log).contains(&4))
+        .unwrap();
+    let from = it
+        .cluster
+        .holders(log)
+        .into_iter()
+        .find(|it| *it != 4)
+        .unwrap();
+    let (name, to) = (format!("t-{}", log - 1), NodeId((from + 2) % 6 + 1));
+    (it.cluster).finish(Change::MoveReplica(name, NodeId(from), to));
     let before = Vec::from_iter((1..=24).map(|log| (log, it.cluster.holders(log))));
     let held = Vec::from_iter(before.into_iter().filter(|it| it.1.contains(&4)));
     let (cut, health) = (&held[0].1, &mut it.cluster.health);
