@@ -263,6 +263,15 @@ impl Bench {
         self.reply(request).outcome == Outcome::Committed.code()
     }
 
+    /// The appends that end a node's rest.
+    pub(crate) const LOAD_COUNT: u64 = 10;
+
+    /// Puts load on a log that ends at `end`, and waits until the node has its short timeout.
+    pub(crate) fn end_rest(&mut self, group: u32, end: u64) {
+        self.fill(group, end..end + Self::LOAD_COUNT, 100);
+        self.run_for(Nanos::from_millis(600));
+    }
+
     /// Commits one record for each offset: `size` bytes of the offset's low byte.
     pub(crate) fn fill(&mut self, group: u32, offsets: Range<u64>, size: usize) {
         for at in offsets {

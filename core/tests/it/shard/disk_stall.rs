@@ -15,6 +15,7 @@ const OTHER: u32 = 2;
 fn bench() -> Bench {
     let mut bench = Bench::new();
     bench.join_third();
+    bench.end_rest(OTHER, 0);
     assert_eq!(bench.peers.beat_count, 2);
     bench
 }
@@ -73,7 +74,7 @@ fn an_idle_log_is_transferred_too() {
     let mut bench = bench();
     bench.stall_journal(true);
     // A write of any log reveals the stall.
-    bench.append(OTHER, 0, &record(100, 1));
+    bench.append(OTHER, Bench::LOAD_COUNT, &record(100, 1));
     bench.run_for(Nanos::from_millis(5));
     let elapsed = time_to_transfer(&mut bench).expect("the logs are transferred");
     assert!(elapsed.0 < 2 * TIMEOUT.0, "after {elapsed}");
@@ -94,6 +95,7 @@ fn nothing_is_transferred_unless_the_followers_can_commit_alone() {
     assert_eq!(time_to_transfer(&mut bench), None);
     // Node 3 is down, and node 2 alone is not a majority.
     let mut bench = Bench::new();
+    bench.end_rest(OTHER, 0);
     bench.append(LOG, 0, &record(100, 1));
     assert_eq!(time_to_transfer(&mut bench), None);
     assert_eq!(bench.peers.beat_count, 2);
@@ -131,14 +133,13 @@ fn a_second_stall_soon_after_the_first_transfers_nothing() {
     bench.stall_journal(false);
     bench.run_for(Nanos::from_millis(3_000));
     assert_eq!(bench.peers.beat_count, 2, "the node should lead again");
+    bench.end_rest(OTHER, Bench::LOAD_COUNT);
     bench.append(LOG, 1, &record(100, 2));
     assert_eq!(time_to_transfer(&mut bench), None);
     bench.stall_journal(false);
     bench.run_for(Nanos::from_millis(9_000));
-    // An idle node uses longer timeouts, also for its disk. This append ends the idle period.
+    bench.end_rest(OTHER, 2 * Bench::LOAD_COUNT);
     bench.append(LOG, 2, &record(100, 3));
-    bench.run_for(Nanos::from_millis(1_000));
-    bench.append(LOG, 3, &record(100, 4));
     let elapsed = time_to_transfer(&mut bench).expect("the hold-off has expired");
     assert!(elapsed.0 < 2 * TIMEOUT.0, "after {elapsed}");
     assert!(

@@ -65,6 +65,7 @@ fn a_new_follower_epoch_wakes_every_log() {
 #[test]
 fn a_quiescent_leader_steps_down_when_its_followers_fall_silent() {
     let mut bench = bench();
+    bench.end_rest(OTHER, 0);
     bench.peers.are_silent = true;
     bench.run_for(Nanos(TIMEOUT.0 / 2));
     let before = bench.peers.vote_requests;
@@ -83,7 +84,7 @@ fn a_quiescent_leader_steps_down_when_its_followers_fall_silent() {
 #[test]
 fn a_quiescent_follower_campaigns_only_after_its_leaders_epoch_changes() {
     let mut bench = Bench::new();
-
+    bench.end_rest(OTHER, 0);
     let mut heartbeat = Heartbeat {
         epoch: 5,
         ..heartbeat(vec![beat(LOG, TERM, 0), beat(OTHER, TERM, 0)])
