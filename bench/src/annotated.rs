@@ -9,7 +9,7 @@ use crate::causes::Causes;
 use crate::delivery::{Delivery, Received};
 use crate::hiccups::Hiccups;
 use crate::histogram::{Estimates, Summary, estimated};
-use crate::objective::ObjectiveReport;
+use crate::objective::{Objective, ObjectiveReport, Search};
 use crate::repeats::Repeats;
 use crate::report::Report;
 use crate::sweep::Sweep;
@@ -134,6 +134,33 @@ impl Annotated<Vec<Report>> {
             delivery: delivery.next().into_iter().collect(),
             causes: causes.next().into_iter().collect(),
             estimates: estimates.next().into_iter().collect(),
+        })
+    }
+}
+
+impl Objective {
+    /// Like `missed_by`, and also judges the delivery to subscribers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missed_by_annotated(&self, run: &Annotated<Report>) -> Option<String> {
+        self.missed_with(&run.document, run.delivery.first())
+    }
+
+    /// The report of a search that has used `missed_by_annotated`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn report(
+        self,
+        search: Search,
+        runs: Annotated<Vec<Report>>,
+    ) -> Annotated<ObjectiveReport> {
+        let all = runs.document.iter().enumerate();
+        let missed_by = all
+            .map(|(at, run)| self.missed_with(run, runs.delivery.get(at)))
+            .collect();
+        runs.map(|runs| ObjectiveReport {
+            missed_by,
+            ..ObjectiveReport::new(self, search, runs)
         })
     }
 }

@@ -11,7 +11,6 @@ use std::time::Duration;
 use ringwood_core::id::Nanos;
 use serde::{Deserialize, Serialize};
 
-use crate::annotated::Annotated;
 use crate::delivery::Delivery;
 use crate::histogram::{BEYOND_COUNT_MIN, Share, micros};
 use crate::report::{LATE, Report};
@@ -74,14 +73,7 @@ impl Objective {
         }
     }
 
-    /// Like `missed_by`, and also judges the delivery to subscribers.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn missed_by_annotated(&self, run: &Annotated<Report>) -> Option<String> {
-        self.missed_with(&run.document, run.delivery.first())
-    }
-
-    fn missed_with(&self, run: &Report, delivery: Option<&Delivery>) -> Option<String> {
+    pub(crate) fn missed_with(&self, run: &Report, delivery: Option<&Delivery>) -> Option<String> {
         let (name, limit_us) = (self.share, micros(self.limit));
         let delivery_us = delivery.and_then(|it| it.summary.at(name));
         let Some(us) = delivery_us.filter(|us| *us > limit_us && !run.fell_behind()) else {
@@ -94,24 +86,6 @@ impl Objective {
             }
             Some(why) => format!("{miss}; invalid: {why}"),
             None => miss,
-        })
-    }
-
-    /// The report of a search that has used `missed_by_annotated`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn report(
-        self,
-        search: Search,
-        runs: Annotated<Vec<Report>>,
-    ) -> Annotated<ObjectiveReport> {
-        let all = runs.document.iter().enumerate();
-        let missed_by = all
-            .map(|(at, run)| self.missed_with(run, runs.delivery.get(at)))
-            .collect();
-        runs.map(|runs| ObjectiveReport {
-            missed_by,
-            ..ObjectiveReport::new(self, search, runs)
         })
     }
 }

@@ -45,19 +45,21 @@ const KAFKA: &[&str] = &[
 const BENCH: &[&str] = &[
     "html",
     "findings",
-    "annotated difference",
+    "difference",
+    "load",
+    "annotated",
     "levers objective",
     "repeats sweep",
     "readers runs text",
-    "kafka",
+    "delivery kafka",
     "fake report",
     "target",
-    "failover stamp",
+    "failover",
     "workload",
     "causes control floor_report in_flight",
     "breakdown comparison floor gossip hiccups relay tally witness",
-    "intervals writer",
-    "environment histogram offer payload reading rounding schedule wait",
+    "intervals ledger writer",
+    "environment histogram offer payload reading rounding schedule stamp wait",
 ];
 const OPS: &[&str] = &["backup offline transfer web", "local records remote", "cli"];
 

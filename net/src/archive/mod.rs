@@ -42,7 +42,7 @@ pub(crate) use self::probe::{find_marker, probe};
 pub(crate) use self::store::Folder;
 pub use self::store::{Pending, Store, set_opener};
 use crate::client::ClientBuilder;
-use crate::control::Links;
+use crate::client::progress::Links;
 use crate::notices::Notices;
 use crate::shards::Shards;
 use crate::threading::lock;

@@ -1,17 +1,19 @@
 //! The rule for waits on a network: an exchange fails when it stops making progress, however far or slow its link is.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ringwood_core::frame::client::Status;
-use ringwood_core::id::Nanos;
+use ringwood_core::id::{Nanos, NodeId};
 use tokio::time::timeout;
 
 use super::Client;
 use crate::clock;
+use crate::threading::lock;
 
 /// A transfer that takes longer is slow. None does on a local network, so waits there keep their length.
 const SLOW_AFTER: Nanos = Nanos::from_millis(100);
@@ -19,6 +21,8 @@ const SLOW_AFTER: Nanos = Nanos::from_millis(100);
 const ROUND_TRIP_COUNT: u32 = 4;
 /// A longer round trip is more likely overload than distance.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(750);
+/// A node that takes longer to accept a connection is more likely overloaded than far.
+const DIAL_TIME_MAX: Duration = Duration::from_millis(1_500);
 
 /// The progress of a connection, or of several. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -109,6 +113,31 @@ async fn watch<F: Future + Unpin>(
         }
         let silence = Duration::from_nanos(clock::now().since(last_at()).0);
         left = (silence_max.checked_sub(silence)).ok_or(io::ErrorKind::TimedOut)?;
+    }
+}
+
+/// What a node's own questions have shown about its links to the others.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Links {
+    /// How long the last connection to each node took to open, unless it failed. That is two or three round trips.
+    pub(crate) dial_times: Arc<Mutex<BTreeMap<NodeId, Duration>>>,
+    pub(crate) progress: Progress,
+}
+
+impl Links {
+    /// What the farthest node adds to the time for a new connection and a call.
+    pub(crate) fn distance(&self) -> Duration {
+        let longest = lock(&self.dial_times).values().max().copied();
+        2 * longest.map_or(Duration::ZERO, |it| DIAL_TIME_MAX.min(it))
+    }
+
+    /// Waits for answers for as long as suits a local network, plus the distance, and while a slow one arrives.
+    pub(crate) fn wait<F: Future>(
+        &self,
+        wait: Duration,
+        answers: F,
+    ) -> impl Future<Output = io::Result<F::Output>> {
+        self.progress.watch_shared(wait + self.distance(), answers)
     }
 }
 

@@ -20,7 +20,8 @@ use ringwood_core::lease::BACKUP_LEASE;
 use ringwood_core::topology::{Log, Settings};
 use tokio::time::{Instant, sleep};
 
-use super::{Control, Links, Shared, TIMEOUT};
+use super::{Control, Shared, TIMEOUT};
+use crate::client::progress::Links;
 use crate::client::{Cause, Client, ClientBuilder, FetchError, loopback};
 use crate::clock;
 use crate::disk::disk_space;

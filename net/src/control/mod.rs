@@ -60,7 +60,7 @@ use tokio::time::Instant;
 pub use self::clean::Compaction;
 pub use self::clocks::NodeClocks;
 use self::leadership::Leaderships;
-pub(crate) use self::survey::Links;
+use crate::client::progress::Links;
 use crate::client::{Client, loopback};
 use crate::clock;
 use crate::config::{Addresses, Identity};

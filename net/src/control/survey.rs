@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ringwood_core::catalog::call::{CallError, Local, Request};
@@ -15,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::client::channel::{Channel, ForeignNode};
-use crate::client::progress::Progress;
+use crate::client::progress::Links;
 use crate::client::reply::{AnyReply, Decoder, Reply};
 use crate::event_loop::Elections;
 use crate::security::Tls;
@@ -26,8 +25,6 @@ pub(super) const PARALLEL_COUNT_MAX: usize = 128;
 
 /// How long a frozen node delays a request that can do without its answer, on a local network.
 const SHORT_WAIT: Duration = Duration::from_millis(300);
-/// A node that takes longer to accept a connection is more likely overloaded than far.
-const DIAL_TIME_MAX: Duration = Duration::from_millis(1_500);
 
 /// A store may take 30 s to answer the node that is asked.
 const STORE_TIMEOUT: Duration = Duration::from_secs(35);
@@ -36,31 +33,6 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(35);
 type Answers<T> = BTreeMap<NodeId, io::Result<(String, T)>>;
 
 type Obstacles = BTreeMap<NodeId, Vec<Obstacle>>;
-
-/// What the questions so far have shown about the links to the nodes.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Links {
-    /// How long the last connection to each node took to open, unless it failed. That is two or three round trips.
-    dial_times: Arc<Mutex<BTreeMap<NodeId, Duration>>>,
-    progress: Progress,
-}
-
-impl Links {
-    /// What the farthest node adds to the time for a new connection and a call.
-    pub(crate) fn distance(&self) -> Duration {
-        let longest = lock(&self.dial_times).values().max().copied();
-        2 * longest.map_or(Duration::ZERO, |it| DIAL_TIME_MAX.min(it))
-    }
-
-    /// Waits for answers for as long as suits a local network, plus the distance, and while a slow one arrives.
-    pub(crate) fn wait<F: Future>(
-        &self,
-        wait: Duration,
-        answers: F,
-    ) -> impl Future<Output = io::Result<F::Output>> {
-        self.progress.watch_shared(wait + self.distance(), answers)
-    }
-}
 
 /// Tries all addresses at once. Only an answer from the expected node counts.
 async fn ask(
