@@ -11,6 +11,16 @@ use crate::topology::Topology;
 /// A write or a silence of this length is a fault. A shorter one may be overload, and refuses no plan.
 pub(crate) const FAULT_AFTER: Nanos = Nanos::from_millis(5_000);
 
+/// A far peer's round trip is this many times that of the leader's nearest majority, and this much longer.
+const FAR_FACTOR: u64 = 4;
+const FAR_MARGIN: Nanos = Nanos::from_millis(5);
+
+/// Whether a leader with this round trip to its nearest majority hands no log to a peer for the sake of balance.
+#[must_use]
+pub fn is_far(to_peer: Nanos, to_majority: Nanos) -> bool {
+    to_peer > Nanos(FAR_FACTOR * to_majority.0).after(FAR_MARGIN)
+}
+
 /// What a node may be needed for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duty {

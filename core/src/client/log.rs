@@ -27,6 +27,9 @@ pub(super) const BUSY_SPAN: Nanos = Nanos::from_millis(250);
 const DELAY_PER_REQUEST: Nanos = Nanos::from_micros(100);
 const DELAY_MAX: Nanos = Nanos::from_millis(400);
 
+/// Well below [`SILENCE_MAX`](super::session::SILENCE_MAX).
+const KEEP_ALIVE_AFTER: Nanos = Nanos::from_millis(2_000);
+
 /// The parts of the client that all logs share.
 pub(super) struct Context<'a> {
     pub(super) session: &'a mut Session,
@@ -197,6 +200,15 @@ impl Log {
         Some(self.route.silent_at(since).after(self.delay))
     }
 
+    /// Whether a commit takes so long, as over a slow link between nodes, that the leader's connection would count as
+    /// silent. Closing it would restart a large append.
+    fn needs_keep_alive(&self, now: Nanos) -> bool {
+        let has_appends = self.producer.oldest_sent().or(self.direct.oldest_sent());
+        has_appends.is_some()
+            && self.progress_at > Nanos(0)
+            && now.since(self.progress_at) >= KEEP_ALIVE_AFTER
+    }
+
     /// Probes the next node for the leader, if a probe is due. Dials the unconnected nodes that it passes.
     fn maybe_probe(&mut self, now: Nanos, leader: Option<ConnectionId>, cx: &mut Context<'_>) {
         let Some(begin) = self.route.take_probe(now, cx.jitter) else {
@@ -220,7 +232,7 @@ impl Log {
             match cx.session.open(node, shard) {
                 None => cx.session.want(now, node, shard, cx.effects),
                 // The leader already has requests to answer, so a probe would add nothing.
-                Some(connection) if Some(connection) == leader => {}
+                Some(connection) if Some(connection) == leader && !self.needs_keep_alive(now) => {}
                 Some(connection) if self.route.is_probing(now, connection) => {}
                 Some(connection) => {
                     let purpose = Purpose::Probe(self.group);

@@ -221,6 +221,12 @@ pub struct ReplicaStatus {
     pub state: u8,
 }
 
+impl Status {
+    /// The code among the `stages` of a node that is receiving from a peer over a slow link.
+    #[doc(hidden)]
+    pub const RECEIVING: u8 = 96;
+}
+
 impl ReplicaStatus {
     /// `None` if the replica has not told this leader what it holds.
     #[doc(hidden)]

@@ -46,6 +46,8 @@ pub enum Event<'a> {
     CatalogRead(u64),
     /// Due at least once a second while the node's certificate has expired. The shard hands over its logs.
     CertificateExpired,
+    /// A peer's frame is arriving over a slow link.
+    SlowFrame,
     /// Balance leaders at once, including logs that were transferred explicitly.
     Rebalance,
     /// A new limit for the cache beyond its window. It starts at `Shape::read_cache_size_min`.
@@ -112,6 +114,7 @@ impl Shard {
             | Event::ReadCacheSize(_)
             | Event::Slab(_)
             | Event::CannotLink
+            | Event::SlowFrame
             | Event::SharedUsage(_)
             | Event::Expanded(..)
             | Event::ArchiveAlarms(_) => Need::ShortTurn,
@@ -182,6 +185,7 @@ impl Shard {
                     reads.iter().map(|it| it.len() as u64).sum::<u64>();
                 parts.iter().for_each(|it| self.reader().on_span_read(it));
             }
+            Event::SlowFrame => self.peers.liveness.slow_frame_at = Some(self.cx.now),
             Event::CannotLink => self.storage.set_sharing(None, 0),
             Event::OffersFileChecks => self.repair().on_file_checks_offered(),
             Event::FilesChecked(report) => self.repair().on_files_checked(report),

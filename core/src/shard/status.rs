@@ -5,7 +5,7 @@ use super::common::Slot;
 use super::effects::Effects;
 use super::input::Shortage;
 use super::replicas::Group;
-use crate::frame::client::{GroupStatus, PeerStatus, ReplicaStatus, Status};
+use crate::frame::client::{GroupStatus, PeerStatus, ReplicaStatus, StageStatus, Status};
 use crate::frame::code::ReplicaState;
 use crate::frame::status_request::Wish;
 use crate::id::{Index, Nanos, NodeId};
@@ -14,6 +14,9 @@ use crate::topology::CATALOG;
 
 /// The status must fit in one frame, and a failed disk can raise an alarm for every log.
 const ALARM_COUNT_MAX: usize = 256;
+
+/// A node reports a slow frame for this long.
+const RECEIVING_SPAN: Nanos = Nanos::from_millis(2_000);
 
 /// Replaces the alarms beyond the limit with their count.
 pub(crate) fn limit_alarms(alarms: &mut Vec<Vec<u8>>) {
@@ -68,6 +71,8 @@ impl Shard {
         let mut slots = groups.slots();
         slots.retain(|slot| groups[*slot].id() != CATALOG);
         slots.sort_unstable_by_key(|slot| groups[*slot].id());
+        let slow_frame_at = self.peers.liveness.slow_frame_at;
+        let is_receiving = slow_frame_at.is_some_and(|at| self.cx.now.since(at) < RECEIVING_SPAN);
         Status {
             request,
             node: self.cx.config.me.0,
@@ -84,6 +89,10 @@ impl Shard {
             progress: slots.iter().flat_map(|slot| self.progress(*slot)).collect(),
             stages: (self.cx.stages.summary().into_iter())
                 .chain(self.cx.backpressure.summary(self.cx.now))
+                .chain(is_receiving.then(|| StageStatus {
+                    stage: Status::RECEIVING,
+                    ..StageStatus::default()
+                }))
                 .collect(),
             timeout_reason: self.peers.liveness.reason().code(),
             ..self.repair.counters()

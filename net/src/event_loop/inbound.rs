@@ -5,7 +5,7 @@ use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::id::{ConnectionId, Nanos};
 use ringwood_core::limits::{CLIENT_COUNT_MAX, SEGMENT_OPEN_MAX};
 use ringwood_core::router::guard::Credential;
-use ringwood_core::shard::{Effect, Input};
+use ringwood_core::shard::{Effect, Event, Input};
 use rustix::process::{Resource, getrlimit};
 
 use super::EventLoop;
@@ -215,6 +215,9 @@ impl EventLoop {
             // Data may have arrived during the stall. Allow one more interval to read it.
             self.connections.extend_deadlines(now, stall);
             return;
+        }
+        if self.connections.has_slow_frame(now) {
+            self.tell(now, Event::SlowFrame);
         }
         for id in self.connections.evictions(now) {
             if self

@@ -434,6 +434,10 @@ impl Connections {
         }
     }
 
+    pub(crate) fn has_slow_frame(&self, now: Nanos) -> bool {
+        self.list.values().any(|it| it.timeouts.has_slow_frame(now))
+    }
+
     /// The connections that timed out. One with unread bytes is read before it is refused.
     pub(crate) fn overdue(&self, now: Nanos) -> Vec<(ConnectionId, Overdue)> {
         let overdue = |(id, connection): (&ConnectionId, &Connection)| {

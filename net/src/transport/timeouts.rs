@@ -65,6 +65,7 @@ pub(crate) struct Timeouts {
     /// When the incomplete frame began or last grew by a step, and its steps by then.
     frame_since: Option<Nanos>,
     step_count: usize,
+    frame_began_at: Nanos,
     /// Unanswered requests. Each client request gets one reply.
     unanswered: u32,
 }
@@ -77,6 +78,7 @@ impl Timeouts {
             active_at: now,
             frame_since: None,
             step_count: 0,
+            frame_began_at: now,
             unanswered: 0,
         }
     }
@@ -101,7 +103,7 @@ impl Timeouts {
         if !is_within_frame {
             self.frame_since = None;
         } else if frame_count > 0 || self.frame_since.is_none() {
-            self.frame_since = Some(now);
+            (self.frame_since, self.frame_began_at) = (Some(now), now);
         }
     }
 
@@ -121,6 +123,14 @@ impl Timeouts {
     /// Whether the connection has been silent for `timeout` in the middle of a frame.
     pub(crate) fn is_stalled(&self, now: Nanos, timeout: Nanos) -> bool {
         self.frame_since.is_some() && now.since(self.active_at) >= timeout
+    }
+
+    /// Whether a peer's frame has been arriving since before the last sweep, and has grown since.
+    pub(crate) fn has_slow_frame(&self, now: Nanos) -> bool {
+        self.phase == Phase::Peer
+            && self.frame_since.is_some()
+            && now.since(self.frame_began_at) >= SWEEP_INTERVAL
+            && now.since(self.active_at) < SWEEP_INTERVAL
     }
 
     /// Records a queued reply.
@@ -213,6 +223,7 @@ mod tests {
             let now = BEGIN.after(Nanos::from_millis(1_000 * second));
             timeouts.on_received(now, 0, true);
             timeouts.on_frame_size(now, 10_000 * second as usize);
+            assert_eq!(timeouts.has_slow_frame(now), second > 0);
             assert_eq!(timeouts.overdue(now, false), None);
         }
     }

@@ -25,7 +25,13 @@ use tokio::task::JoinSet;
 use super::admin::op::progress;
 use layout::paragraphs;
 
-/// Pause between two surveys while a lagging replica or a missing link is watched.
+/// How long a lagging replica or a missing link is watched before it is reported, on a local network.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often a node that is silent, but that others hear, is asked again.
+const RETRY_COUNT_MAX: usize = 4;
+
+/// Pause between two surveys while a problem is watched.
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a node may take to report its gossip view.
@@ -117,11 +123,20 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
 
 pub(super) async fn collect(client: &Client) -> Document {
     let overview = client.try_overview().await;
-    let mut survey = connect::survey_with(client, overview.as_ref()).await;
+    let ask = async || {
+        let mut survey = connect::survey_with(client, overview.as_ref()).await;
+        for _ in 0..RETRY_COUNT_MAX {
+            if survey.misses_running_node() {
+                survey = connect::survey_with(client, overview.as_ref()).await;
+            }
+        }
+        survey
+    };
+    let mut survey = ask().await;
     let (mut stalls, started) = (Stalls::of(&survey), Instant::now());
-    while !stalls.is_empty() && started.elapsed() < stalls.watch_time(&survey) {
+    while !stalls.is_empty() && started.elapsed() < client.with_distance(STALL_TIMEOUT) {
         tokio::time::sleep(STALL_POLL_INTERVAL).await;
-        survey = connect::survey_with(client, overview.as_ref()).await;
+        survey = ask().await;
         stalls.confirm(&survey);
     }
     stalls.report(&mut survey);

@@ -383,6 +383,28 @@ fn a_silent_connection_is_closed() {
 }
 
 #[test]
+fn a_leader_that_commits_slowly_keeps_its_connection() {
+    let (mut harness, a) = Harness::led_with(config(ms(30_000), 1));
+    harness.append(1);
+    harness.take_append();
+    for _ in 0..2_000 {
+        harness.pass(ms(10));
+        while !harness.sent.is_empty() {
+            let (connection, probe) = harness.take_fetch();
+            let outcome = match connection == a {
+                true => FetchOutcome::BeyondEnd,
+                false => FetchOutcome::NotLeader,
+            };
+            harness.reply(connection, &fetch_reply(probe.request, outcome, 1, 1));
+        }
+        if !harness.dials.is_empty() {
+            harness.accept();
+        }
+    }
+    assert_eq!(harness.closed, []);
+}
+
+#[test]
 fn stopping_ends_all_pending_requests() {
     let (mut harness, a) = Harness::led();
     harness.append(1);

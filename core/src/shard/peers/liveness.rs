@@ -137,6 +137,8 @@ pub(crate) struct Liveness {
     overall: SetTimeouts,
     heartbeat_at: Nanos,
     retune_at: Nanos,
+    /// When a part of a peer's frame last arrived over a slow link.
+    pub(crate) slow_frame_at: Option<Nanos>,
     /// When this node last had load.
     worked_at: Nanos,
     /// When its recent journal writes would have ended, at one per [`LOAD_INTERVAL`].
@@ -186,6 +188,7 @@ impl Liveness {
             overall: SetTimeouts::UNMEASURED,
             heartbeat_at: now,
             retune_at: now,
+            slow_frame_at: None,
             worked_at: now,
             paced_until: now,
             is_stale: false,

@@ -5,14 +5,10 @@ use std::cmp::Reverse;
 use super::Replication;
 use super::balance::LAG_SIZE_MAX;
 use crate::fitness::{self, Duty, FAULT_AFTER, Obstacle};
-use crate::id::{Nanos, NodeId};
+use crate::id::NodeId;
 use crate::raft::Progress;
 use crate::shard::common::Slot;
 use crate::shard::peers::WRITE_TIME_MAX;
-
-/// A far peer's round trip is this many times that of the leader's nearest majority, and this much longer.
-const FAR_FACTOR: u64 = 4;
-const FAR_MARGIN: Nanos = Nanos::from_millis(5);
 
 impl Replication<'_> {
     /// The obstacles of this node or a peer, without its links and what the catalog records.
@@ -61,7 +57,7 @@ impl Replication<'_> {
     pub(super) fn is_far(&self, slot: Slot, peer: NodeId) -> bool {
         let (liveness, raft) = (&self.peers.liveness, self.replicas.groups[slot].raft());
         let Reverse(own) = (raft.membership()).reached(|it| Reverse(liveness.distance(it)));
-        liveness.distance(peer) > Nanos(FAR_FACTOR * own.0).after(FAR_MARGIN)
+        fitness::is_far(liveness.distance(peer), own)
     }
 
     /// The best live voter to take over a log that this node leads, among those for which a transfer `helps`.

@@ -21,8 +21,9 @@ use std::fmt;
 use ringwood_core::catalog::Health;
 use ringwood_core::fitness;
 use ringwood_core::frame::client::Status;
-use ringwood_net::client::ReplicaState;
+use ringwood_core::id::NodeId;
 use ringwood_net::client::admin::{MemberState, Operation};
+use ringwood_net::client::{LinkFault, ReplicaState};
 use ringwood_net::ring::PollReport;
 use serde::{Serialize, Serializer};
 
@@ -83,6 +84,8 @@ pub struct Node {
     /// Free space on the file system of its data directory.
     pub disk_available_bytes: Option<Wide>,
     pub(crate) disk_size_bytes: Option<Wide>,
+    #[serde(skip)]
+    is_receiving: bool,
     /// Why it is not reachable.
     pub error: Option<String>,
     pub timeout_us: Option<u64>,
@@ -242,6 +245,13 @@ impl Survey {
         survey.reasons = survey.problems();
         survey.healthy = survey.reasons.is_empty();
         survey
+    }
+
+    /// Whether a node has not answered although others hear it, as when its link is saturated.
+    pub fn misses_running_node(&self) -> bool {
+        let is_heard = |it: &Node| self.health.gossiping.contains(&NodeId(it.id.0));
+        let silent = LinkFault::Silent.to_string();
+        (self.nodes.iter()).any(|it| it.error.as_ref() == Some(&silent) && is_heard(it))
     }
 
     pub fn reachable_count(&self) -> usize {

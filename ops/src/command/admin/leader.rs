@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ringwood_core::fitness;
+use ringwood_core::id::Nanos;
 use ringwood_core::topology::KAFKA_GROUPS_LOG;
 use ringwood_net::client::admin::MemberState;
 use ringwood_net::client::{Client, TransferError};
@@ -169,17 +171,32 @@ fn excess(survey: &Survey) -> usize {
             .or_default() += 1;
     }
     let excesses = sets.iter().map(|((_, voters), led)| {
-        let eligible = voters
-            .iter()
-            .filter(|name| obstacle(survey, name).is_none())
-            .count()
-            .max(1);
-        let share = led.values().sum::<usize>().div_ceil(eligible);
-        led.values()
-            .map(|count| count.saturating_sub(share))
-            .sum::<usize>()
+        let excess = |(leader, count): (&&str, &usize)| {
+            let near = near_voters(survey, leader, voters);
+            let eligible = near.iter().filter(|it| obstacle(survey, it).is_none());
+            let all: usize = near.iter().filter_map(|it| led.get(it)).sum();
+            count.saturating_sub(all.div_ceil(eligible.count().max(1)))
+        };
+        led.iter().map(excess).sum::<usize>()
     });
     excesses.sum()
+}
+
+/// The voters with which a leader shares its logs, including itself.
+fn near_voters<'a>(survey: &Survey, leader: &str, voters: &[&'a str]) -> Vec<&'a str> {
+    let node = survey.nodes.iter().find(|it| it.name == leader);
+    let round_trip = |peer: &str| {
+        let micros = node.and_then(|it| it.rtt_us.get(peer));
+        Nanos::from_micros(micros.copied().unwrap_or(0))
+    };
+    let mut round_trips = Vec::from_iter(voters.iter().map(|it| round_trip(it)));
+    round_trips.sort_unstable();
+    let to_majority = round_trips
+        .get(voters.len() / 2)
+        .copied()
+        .unwrap_or_default();
+    let is_near = |it: &&str| !fitness::is_far(round_trip(it), to_majority);
+    voters.iter().copied().filter(is_near).collect()
 }
 
 fn transfer_failure(error: TransferError) -> Failure {

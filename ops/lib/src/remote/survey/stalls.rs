@@ -2,21 +2,12 @@
 //! In a single survey, both look like a healthy cluster under load.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::time::Duration;
 
 use ringwood_core::id::NodeId;
 use ringwood_net::client::ReplicaState;
 
 use super::Survey;
 use crate::cli::units::show_size;
-
-/// How long a problem is watched on a local network.
-const WATCH_TIME: Duration = Duration::from_secs(2);
-/// A link with a longer round trip may be slow, or the queue of a slow link may have lengthened it.
-const LOCAL_ROUND_TRIP_US: u64 = 5_000;
-/// The bytes per second of the slowest link, and the most that a replica receives before it advances.
-const RATE_MIN: u64 = 125_000;
-const STEP_SIZE_MAX: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug)]
 struct Lag {
@@ -37,8 +28,9 @@ pub struct Stalls {
 
 impl Stalls {
     pub fn of(survey: &Survey) -> Self {
-        let reachable = survey.nodes.iter().filter(|node| node.reachable);
-        let up: HashSet<&str> = reachable.map(|node| node.name.as_str()).collect();
+        // A node that receives over a slow link advances only once a whole frame has arrived.
+        let watched = (survey.nodes.iter()).filter(|node| node.reachable && !node.is_receiving);
+        let up: HashSet<&str> = watched.map(|node| node.name.as_str()).collect();
         let is_up = |name: &str| up.contains(name);
         let mut replicas = BTreeMap::new();
         for log in &survey.logs {
@@ -81,18 +73,6 @@ impl Stalls {
 
     pub fn is_empty(&self) -> bool {
         self.replicas.is_empty() && self.links.is_empty()
-    }
-
-    /// How long the problems must last before they are reported.
-    pub fn watch_time(&self, survey: &Survey) -> Duration {
-        let waits = survey.nodes.iter().filter_map(|node| {
-            let round_trip = *node.rtt_us.values().max()?;
-            let lags = self.replicas.iter().filter(|it| it.0.0 == node.name);
-            let size: u64 = lags.map(|it| it.1.size.unwrap_or(STEP_SIZE_MAX)).sum();
-            let transfer = 1_000_000 * size.min(STEP_SIZE_MAX) / RATE_MIN;
-            (size > 0 && round_trip > LOCAL_ROUND_TRIP_US).then_some(2 * round_trip + transfer)
-        });
-        WATCH_TIME + Duration::from_micros(waits.max().unwrap_or(0))
     }
 
     /// Drops whatever has improved in a later survey. The logs of a node that catches up take turns on its link, so
@@ -173,7 +153,7 @@ mod tests {
     }
 
     /// Node 3 has these durable indexes in two logs that have committed 100 entries.
-    fn behind(durable: [u64; 2], round_trip_us: u64) -> Survey {
+    fn behind(durable: [u64; 2]) -> Survey {
         let mut it = survey(&led());
         it.logs.extend(survey(&led()).logs);
         it.logs[1].name = "log-1".into();
@@ -182,7 +162,6 @@ mod tests {
             log.replicas[2].durable = Some(Wide(durable));
             log.replicas[2].lag_bytes = Some(Wide(250_000));
         }
-        it.nodes[2].rtt_us = [("node-1".into(), round_trip_us)].into();
         it
     }
 
@@ -190,13 +169,13 @@ mod tests {
     fn a_node_that_catches_up_slowly_counts_as_advancing() {
         // One that keeps up with new records in the first log has no excuse for the second.
         for (later, stalled_count) in [([10, 10], 2), ([11, 10], 0), ([100, 10], 1)] {
-            let mut stalls = Stalls::of(&behind([10, 10], 100));
-            stalls.confirm(&behind(later, 100));
+            let mut stalls = Stalls::of(&behind([10, 10]));
+            stalls.confirm(&behind(later));
             assert_eq!(stalls.replicas.len(), stalled_count, "{later:?}");
         }
-        for (round_trip_us, millis) in [(100, 2_000), (50_000, 6_100)] {
-            let survey = behind([10, 10], round_trip_us);
-            assert_eq!(Stalls::of(&survey).watch_time(&survey).as_millis(), millis);
-        }
+        let mut answers = led();
+        let stages = &mut answers[2].status.as_mut().unwrap().stages;
+        stages[0].stage = ringwood_core::frame::client::Status::RECEIVING;
+        assert!(Stalls::of(&survey(&answers)).replicas.is_empty());
     }
 }
