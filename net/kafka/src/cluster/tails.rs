@@ -28,13 +28,15 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(1_250);
 /// A partition's position in its request, and the new records. `None` if the poll has ended without them.
 pub(crate) type Arrival = (usize, Option<Rc<Page>>);
 
+/// By the log, and the offset at which its poll has waited.
+type Pages = BTreeMap<(Source, u64), Rc<Page>>;
+
 /// Collects the numbers of a fetch session's parked partitions that have news. It holds their records only while a
 /// request waits.
 #[derive(Default)]
 pub(crate) struct Alarm {
     numbers: RefCell<Vec<usize>>,
-    /// By the log, and the offset at which its poll has waited.
-    pages: RefCell<Option<BTreeMap<(Source, u64), Rc<Page>>>>,
+    pages: RefCell<Option<Pages>>,
     rung: Notify,
 }
 
