@@ -211,3 +211,20 @@ fn transfer_failure(error: TransferError) -> Failure {
     };
     Failure::new(exit, error).fix("check 'ringwood status', then try again")
 }
+
+#[cfg(test)]
+#[test]
+fn a_far_node_without_logs_leaves_the_leaders_even() {
+    use ringwood_ops::remote::survey::samples::{led, survey};
+    for (round_trip_us, expected) in [(200, 2), (100_000, 0)] {
+        let mut it = survey(&led());
+        (it.logs).extend((1..6).flat_map(|_| survey(&led()).logs));
+        for (at, log) in it.logs.iter_mut().enumerate() {
+            log.leader = Some(format!("node-{}", at % 2 + 1));
+        }
+        for (node, peer) in it.nodes.iter_mut().zip(["node-2", "node-1"]) {
+            node.rtt_us = [(peer.into(), 200), ("node-3".into(), round_trip_us)].into();
+        }
+        assert_eq!(excess(&it), expected);
+    }
+}
