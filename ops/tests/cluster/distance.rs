@@ -79,7 +79,7 @@ const COMMANDS: &str = "\
 
 /// Every connection passes a relay: those of the commands, of Kafka's clients, and between the nodes.
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "takes over ten minutes; `.ci/soak distance` runs it"]
 fn every_command_works_across_continents() {
     if !has_clients() {
         return;
