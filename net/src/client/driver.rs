@@ -26,8 +26,8 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::error::{ConnectError, Failed};
-use super::filling::Filling;
 use super::link::{Link, Read};
+use super::open_batch::OpenBatch;
 use super::polling::Polling;
 use super::queue::{Command, LogQueue, Shared};
 use super::stream::Upload;
@@ -40,7 +40,7 @@ const PASS_COUNT: usize = 16;
 
 /// The recipient of a token's result.
 enum Waiter {
-    Batch(Arc<LogQueue>, Box<Filling>),
+    Batch(Arc<LogQueue>, Box<OpenBatch>),
     Fetch {
         answer: oneshot::Sender<Result<FetchedBlocks, Failed>>,
         group: GroupId,
@@ -67,7 +67,7 @@ pub(super) struct Driver {
     /// More of them, which wait until `core` names them as having room.
     blocked: IdMap<GroupId, Arc<LogQueue>>,
     /// Batches whose memory is about to be reused.
-    settled: VecDeque<Box<Filling>>,
+    settled: VecDeque<Box<OpenBatch>>,
     /// Work is left for which nothing will wake the task.
     needs_pass: bool,
     /// Logs were added to `queues` since the last `should_yield`.

@@ -27,8 +27,8 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::calls::Calls;
 use super::error::Failed;
-use super::filling::{Filling, Spares};
 use super::lease::Keeper;
+use super::open_batch::{OpenBatch, Spares};
 use super::pending::Pending;
 use super::room::Room;
 use crate::clock;
@@ -73,7 +73,7 @@ impl Content<'_> {
 #[derive(Debug, Default)]
 struct Batches {
     /// In order; records are added to the last.
-    list: VecDeque<Box<Filling>>,
+    list: VecDeque<Box<OpenBatch>>,
     /// The driver has been notified of this queue.
     listed: bool,
     /// A record was submitted.
@@ -135,7 +135,7 @@ impl LogQueue {
             return Err(error);
         }
         let count = content.count();
-        let fits = |last: &Filling| {
+        let fits = |last: &OpenBatch| {
             is_own
                 && options.conditions.is_mergeable()
                 && last.options.conditions
@@ -178,7 +178,7 @@ impl LogQueue {
 
     /// Removes the oldest batch. Also returns whether it was the last; the driver must then
     /// forget the queue until it is notified again.
-    pub(super) fn take(&self) -> Option<(Box<Filling>, bool)> {
+    pub(super) fn take(&self) -> Option<(Box<OpenBatch>, bool)> {
         let mut batches = lock(&self.batches);
         let filled = batches.list.pop_front();
         let is_last = batches.list.is_empty();
@@ -605,7 +605,7 @@ impl Shared {
     }
 
     /// Gives a batch its outcome, and releases its queue space.
-    pub(super) fn settle(&self, queue: &LogQueue, batch: &Filling, outcome: Outcome) {
+    pub(super) fn settle(&self, queue: &LogQueue, batch: &OpenBatch, outcome: Outcome) {
         batch.shared_outcome.settle(outcome);
         let mut batches = lock(&queue.batches);
         // `next_sequence` asks with the highest sequence.
@@ -624,7 +624,7 @@ impl Shared {
     }
 
     /// Keeps the memory of settled batches for reuse.
-    pub(super) fn recycle(&self, batches: &mut VecDeque<Box<Filling>>) {
+    pub(super) fn recycle(&self, batches: &mut VecDeque<Box<OpenBatch>>) {
         let mut spares = lock(&self.spares);
         batches.drain(..).for_each(|batch| spares.put(batch));
     }

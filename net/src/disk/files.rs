@@ -13,9 +13,9 @@ use ringwood_core::shared::{self, SharedFiles, TABLE_COUNT};
 use ringwood_core::topology::Topology;
 
 use crate::disk::check::Checker;
-use crate::disk::linker::{Done, Linker};
 use crate::disk::overlay::packs::queue::PackQueue;
 use crate::disk::overlay::shared::workers::SharedWorkers;
+use crate::disk::sharer::{Done, Sharer};
 use crate::disk::sweep::Sweeper;
 use crate::disk::{self, Calibration, Directory, DiskError, Packs, SegmentWrite, StoredTogether};
 use crate::ring::{Family, File, IoError, Waker, WriteMode};
@@ -42,7 +42,7 @@ pub(crate) struct Files {
     /// Segment writes for the next batch.
     next_batch: Vec<SegmentWrite>,
     is_storing: bool,
-    pub(crate) linker: Linker,
+    pub(crate) sharer: Sharer,
     pub(crate) shared: SharedWorkers,
     sweeper: Sweeper,
     pub(crate) checker: Checker,
@@ -177,7 +177,7 @@ impl Files {
             Arc::clone(&shared),
             waker.clone(),
         );
-        let linker = Linker::start(&directory, Arc::clone(&shared), &waker);
+        let sharer = Sharer::start(&directory, Arc::clone(&shared), &waker);
         let workers = SharedWorkers::start(&directory, &shared, &waker);
         let sweeper = Sweeper::start(Arc::clone(&directory), waker.clone());
         let packer = PackQueue::start(Arc::clone(&directory), packs, waker.clone());
@@ -187,7 +187,7 @@ impl Files {
             writer: writer.map_err(OpenError::Thread)?,
             next_batch: Vec::new(),
             is_storing: false,
-            linker: linker.map_err(OpenError::Thread)?,
+            sharer: sharer.map_err(OpenError::Thread)?,
             shared: workers.map_err(OpenError::Thread)?,
             sweeper: sweeper.map_err(OpenError::Thread)?,
             checker: checker.map_err(OpenError::Thread)?,
@@ -273,9 +273,9 @@ impl Files {
         self.segment_to_write(group, number)
     }
 
-    /// A finished request of the linker. The journal's new files are installed.
+    /// A finished request of the sharer. The journal's new files are installed.
     pub(crate) fn take_linked(&mut self, now: Nanos) -> Option<Done> {
-        let done = self.linker.take_done(now)?;
+        let done = self.sharer.take_done(now)?;
         match &done {
             Done::Replaced(slot, Ok(file)) => {
                 self.journal[*slot as usize] = file.clone();

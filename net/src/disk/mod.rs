@@ -27,7 +27,6 @@ mod error;
 pub(super) mod file_read;
 mod file_system;
 pub(super) mod files;
-pub(super) mod linker;
 mod lock;
 pub(super) mod overlay;
 pub(crate) mod owner;
@@ -35,6 +34,7 @@ pub(super) mod read_retry;
 mod replace;
 mod segments;
 pub(crate) mod set_aside;
+pub(super) mod sharer;
 mod split_read;
 mod sweep;
 

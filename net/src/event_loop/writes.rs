@@ -7,8 +7,8 @@ use ringwood_core::log::journal::Store;
 use ringwood_core::shard::{Event, Input, SegmentWriteId, Share, Shortage};
 
 use super::{EventLoop, Job, Write};
-use crate::disk::linker::Done;
 use crate::disk::overlay::packs::PackWrite;
+use crate::disk::sharer::Done;
 use crate::disk::{DiskError, SegmentStored, SegmentWrite, StoredTogether};
 use crate::failure::NodeFailure;
 use crate::ring::{IoError, WriteMode};
@@ -41,7 +41,7 @@ impl EventLoop {
             };
             match is_free {
                 true => self.files.packer.push(now, write),
-                false => self.files.linker.make_free(write),
+                false => self.files.sharer.make_free(write),
             }
             return Ok(());
         }
@@ -72,7 +72,7 @@ impl EventLoop {
         // A packed write whose checkpoint was lost would hide the span. The shard copies instead.
         match (share.spans.iter()).any(|it| packer.has_from(it.segment, it.range().start)) {
             true => self.report_segment(now, share.write, Some(Shortage::Space)),
-            false => self.files.linker.share(share),
+            false => self.files.sharer.share(share),
         }
     }
 
@@ -99,7 +99,7 @@ impl EventLoop {
 
     /// Starts a journal write, unless it must wait for a new file.
     pub(super) fn store(&mut self, store: Store) -> Result<(), NodeFailure> {
-        let Some(store) = self.files.linker.admit(store) else {
+        let Some(store) = self.files.sharer.admit(store) else {
             return Ok(());
         };
         if store.opens_life {
@@ -121,7 +121,7 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Reports the linker's finished work, and starts the journal writes whose new file is ready.
+    /// Reports the sharer's finished work, and starts the journal writes whose new file is ready.
     pub(crate) fn report_links(&mut self, now: Nanos) -> Result<(), NodeFailure> {
         while let Some(done) = self.files.take_linked(now) {
             match done {
@@ -138,10 +138,10 @@ impl EventLoop {
         }
         if let Some(slot) = self.shard.query().slot_to_fill() {
             self.files
-                .linker
+                .sharer
                 .fill(slot, |left| self.shard.pace_write(left, true));
         }
-        let mut released = self.files.linker.release(now).into_iter();
+        let mut released = self.files.sharer.release(now).into_iter();
         released.try_for_each(|store| self.store(store))
     }
 

@@ -16,7 +16,7 @@ const BUFFER_SIZE_MAX: usize = 32 << 10;
 
 /// Records that are sent together and share one outcome.
 #[derive(Debug, Default)]
-pub(super) struct Filling {
+pub(super) struct OpenBatch {
     pub(super) builder: RecordsBuilder,
     /// In place of the builder's records.
     pub(super) large: Option<Records>,
@@ -34,7 +34,7 @@ pub(super) struct Filling {
     spare_size: usize,
 }
 
-impl Filling {
+impl OpenBatch {
     pub(super) fn take_records(&mut self) -> Records {
         match self.large.take() {
             Some(records) => records,
@@ -47,13 +47,13 @@ impl Filling {
 /// Batches that have had their outcome. The oldest is the least likely to be still awaited.
 #[derive(Debug, Default)]
 pub(super) struct Spares {
-    list: VecDeque<Box<Filling>>,
+    list: VecDeque<Box<OpenBatch>>,
     size: usize,
 }
 
 impl Spares {
     /// An empty batch.
-    pub(super) fn take(&mut self) -> Box<Filling> {
+    pub(super) fn take(&mut self) -> Box<OpenBatch> {
         let mut batch = self.list.pop_front().unwrap_or_default();
         match Arc::get_mut(&mut batch.shared_outcome) {
             Some(unshared) => unshared.reset(),
@@ -63,10 +63,10 @@ impl Spares {
         batch
     }
 
-    pub(super) fn put(&mut self, mut batch: Box<Filling>) {
+    pub(super) fn put(&mut self, mut batch: Box<OpenBatch>) {
         self.size -= batch.spare_size;
         let buffer_size = batch.builder.reclaim();
-        batch.spare_size = size_of::<(Filling, SharedOutcome)>() + buffer_size;
+        batch.spare_size = size_of::<(OpenBatch, SharedOutcome)>() + buffer_size;
         if buffer_size <= BUFFER_SIZE_MAX && self.size + batch.spare_size <= SPARES_SIZE_MAX {
             self.size += batch.spare_size;
             self.list.push_back(batch);

@@ -51,7 +51,7 @@ pub(crate) enum Done {
 }
 
 #[derive(Debug)]
-pub(crate) struct Linker {
+pub(crate) struct Sharer {
     worker: Worker<Request, Done>,
     /// By slot: the file must be replaced before the journal starts it again.
     is_linked: [bool; SLOT_COUNT],
@@ -63,7 +63,7 @@ pub(crate) struct Linker {
     retry_at: Option<Nanos>,
 }
 
-impl Linker {
+impl Sharer {
     pub(super) fn start(
         directory: &Arc<Directory>,
         shared: Arc<SharedFiles>,
