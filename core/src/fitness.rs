@@ -91,7 +91,7 @@ pub fn lasting(unfit: &BTreeMap<String, String>) -> Option<&str> {
 pub fn recorded(topology: &Topology, node: NodeId) -> impl Iterator<Item = Obstacle> + use<> {
     let is_drained = topology.nodes.get(&node).is_none_or(|it| it.avoids_leading);
     let drained = is_drained.then_some(Obstacle::Drained).into_iter();
-    drained.chain(topology.is_cut_off(node).then_some(Obstacle::NoArchive))
+    drained.chain(topology.lacks_archive(node).then_some(Obstacle::NoArchive))
 }
 
 /// Whether the catalog lets a node lead.

@@ -155,8 +155,12 @@ pub struct Topology {
     pub identity: u64,
     /// The latest revision that may have taken a right away. From [`Level::V5`] on, that includes the nodes' right
     /// to delete records by a log's retention or compaction.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub access_revision: u64,
+    #[serde(
+        default,
+        skip_serializing_if = "is_default",
+        rename = "access_revision"
+    )]
+    pub restriction_revision: u64,
 }
 
 /// A node. One that lost its disk returns with a new id, so two may share a name or an address.
@@ -568,7 +572,7 @@ impl Topology {
             move_rate_limit: None,
             archive: None,
             identity: 0,
-            access_revision: 0,
+            restriction_revision: 0,
         }
     }
 

@@ -125,7 +125,7 @@ impl Node {
         let setup = Setup {
             balances_leaders: false,
             awaits_catalog: false,
-            link_share: None,
+            shared_percent_min: None,
             ..Setup::default()
         };
         let shard = Shard::open_in(

@@ -307,7 +307,7 @@ impl Archiver {
             if !host.fill(&mut builder, tier.pending.end).await? {
                 return Ok(());
             }
-            let id = u64::from(tier.permit.run) << 32 | u64::from(host.random() as u32);
+            let id = u64::from(tier.permit.uptime) << 32 | u64::from(host.random() as u32);
             let (bytes, head) = writer.finish(builder, tier.origin, id, time);
             host.put(&head.last.name(), bytes).await?;
             (self.uploaded, self.confirmed) = (Some(head), None);

@@ -54,7 +54,7 @@ impl Permit {
         for (text, size) in objects {
             let name = Name::parse(&text);
             let end = name.map_or(u64::MAX, |it| it.end);
-            if end <= self.end || name.is_some_and(|it| it.id >> 32 == u64::from(self.run)) {
+            if end <= self.end || name.is_some_and(|it| it.id >> 32 == u64::from(self.uptime)) {
                 names.push(text);
             } else {
                 held.bytes += size.max(1);

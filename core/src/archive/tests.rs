@@ -138,7 +138,7 @@ fn tier(head: Head, oldest: u64) -> Tier {
         is_urgent: false,
         unconfirmed: 0..0,
         voters: <_>::default(),
-        permit: Permit { run: 0, end: 0 },
+        permit: Permit { uptime: 0, end: 0 },
         now: Nanos(0),
     }
 }

@@ -156,7 +156,7 @@ impl Catalog {
         match change {
             GraceChange::Begin { after, .. } if after != grace.began => return,
             GraceChange::Begin { after, time } => {
-                (grace.run, grace.began) = (random as u32, time.max(after + 1));
+                (grace.uptime, grace.began) = (random as u32, time.max(after + 1));
                 // Nothing is uploaded before the first claim.
                 if *claims == [Claim::default()] {
                     grace.ended = grace.began;

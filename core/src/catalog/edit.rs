@@ -171,7 +171,7 @@ impl Catalog {
         };
         let decides_deletion = !changes.retention.is_empty() || changes.compaction.is_some();
         if decides_deletion && self.topology.level >= Level::V5 {
-            self.topology.access_revision = self.topology.revision + 1;
+            self.topology.restriction_revision = self.topology.revision + 1;
         }
         for (group, count) in changes.wanted {
             self.set_wanted_count(group, count);

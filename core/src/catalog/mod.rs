@@ -232,7 +232,9 @@ impl Catalog {
     #[doc(hidden)]
     #[must_use]
     pub fn settings_revision(&self) -> u64 {
-        self.topology.access_revision.max(self.era() << ERA_SHIFT)
+        self.topology
+            .restriction_revision
+            .max(self.era() << ERA_SHIFT)
     }
 
     /// A node's rack; empty if it has none.
@@ -407,7 +409,7 @@ impl Catalog {
         }
         self.choose_identity(id);
         if self.topology.level >= Level::V4 && old_policy.is_some_and(|it| it != self.policy) {
-            self.topology.access_revision = self.topology.revision;
+            self.topology.restriction_revision = self.topology.revision;
         }
         Ok(outcome)
     }

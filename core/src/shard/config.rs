@@ -56,7 +56,7 @@ pub struct Setup {
     /// ones, the host must have waited for those to end.
     pub read_lease: Nanos,
     /// A journal file is shared, not copied, if logs with large blocks have this percentage of its bytes.
-    pub link_share: Option<u64>,
+    pub shared_percent_min: Option<u64>,
 }
 
 impl Default for Setup {
@@ -70,7 +70,7 @@ impl Default for Setup {
             election_timeouts: Shard::ELECTION_TIMEOUTS,
             read_lease: Nanos(0),
             // The rest of a shared file stays in use. Flushes below 10 KiB have too much padding to qualify.
-            link_share: Some(80),
+            shared_percent_min: Some(80),
         }
     }
 }

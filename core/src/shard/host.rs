@@ -53,7 +53,9 @@ pub enum Event<'a> {
     /// A new limit for the cache beyond its window. It starts at `Shape::read_cache_size_min`.
     ReadCacheSize(usize),
     /// The file system cannot link journal files, so all segments are copied from now on.
-    CannotLink,
+    CannotShare,
+    /// A journal file has not become a shared file, although there may be space. Its blocks are copied.
+    ShareDeclined(super::SegmentWriteId),
     /// The host answers [`Request::CheckFiles`] from now on. The shard asks at once, and with each scrub.
     OffersFileChecks,
     /// The answer; `None` if the host lacked a resource.
@@ -113,7 +115,7 @@ impl Shard {
             Event::Message(_, v2::Message::FollowerTimes(_))
             | Event::ReadCacheSize(_)
             | Event::Slab(_)
-            | Event::CannotLink
+            | Event::CannotShare
             | Event::SlowFrame
             | Event::SharedUsage(_)
             | Event::Expanded(..)
@@ -186,7 +188,8 @@ impl Shard {
                 parts.iter().for_each(|it| self.reader().on_span_read(it));
             }
             Event::SlowFrame => self.peers.liveness.slow_frame_at = Some(self.cx.now),
-            Event::CannotLink => self.storage.set_sharing(None, 0),
+            Event::ShareDeclined(write) => _ = self.storage().end_round(write, false),
+            Event::CannotShare => self.storage.set_sharing(None, 0),
             Event::OffersFileChecks => self.repair().on_file_checks_offered(),
             Event::FilesChecked(report) => self.repair().on_files_checked(report),
             Event::SharedUsage(usage) => self.cx.counters.shared = usage,

@@ -94,7 +94,7 @@ impl Shard {
             wire_version: WIRE_VERSION,
             has_short_turns: false,
             awaits_catalog: false,
-            link_share: None,
+            shared_percent_min: None,
             ..Setup::default()
         };
         Self::open_in(now, config, placement, topology, shape, setup, read)
@@ -234,7 +234,8 @@ impl Shard {
         }
         // An earlier process may have shared the files before the open one.
         let open_file = (self.cx.shape.ring).file_of(self.replicas.journal.last_lsn());
-        self.storage.set_sharing(setup.link_share, open_file);
+        self.storage
+            .set_sharing(setup.shared_percent_min, open_file);
     }
 
     fn open_group(

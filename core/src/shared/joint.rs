@@ -162,14 +162,14 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::log::segment::link::LinkMap;
+    use crate::log::segment::link::ExtentMap;
 
     const BLOCK: u64 = 16_400;
 
     /// A log's spans in files 0 to 39, which hold 30 logs in turn.
     fn spans(log: u32) -> Vec<Span> {
         let span = |file: u64| {
-            let mut map = LinkMap::at(file << 20);
+            let mut map = ExtentMap::at(file << 20);
             (0..40)
                 .for_each(|round| assert!(map.push((30 * round + u64::from(log)) * BLOCK, BLOCK)));
             Span {

@@ -1,6 +1,6 @@
 //! Delays deletions in the archive after a start of all nodes, because every copy of a cluster begins so.
 //!
-//! A *run* lasts from one such start to the next, and begins with a grace period. A period is named by the
+//! An *uptime* lasts from one such start to the next, and begins with a grace period. A period is named by the
 //! time at which it began, in seconds since 1970. Those times ascend, whatever the clocks do. Only running time
 //! ends a period, because the wall clocks of a copy may all be wrong.
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::GroupId;
 
 const DEFAULT_SECONDS: u64 = 3 * 86_400;
-/// While deletions wait, the run's age is committed when it has grown by a quarter, or by this many seconds.
+/// While deletions wait, the uptime's age is committed when it has grown by a quarter, or by this many seconds.
 const AGE_STEP_MAX: u64 = 60;
 /// With deletions from more periods, the latest of a log wait for the present period.
 const PERIOD_COUNT_MAX: usize = 256;
@@ -20,12 +20,13 @@ const PERIOD_COUNT_MAX: usize = 256;
 pub struct Grace {
     /// The length of a period, if it is not the default.
     pub(crate) seconds: Option<u64>,
-    /// Random. It is the upper half of the id of each object that this run uploads.
-    pub run: u32,
-    /// The period of this run, and the last that has ended.
+    /// Random. It is the upper half of the id of each object that is uploaded in this uptime.
+    #[serde(rename = "run")]
+    pub uptime: u32,
+    /// The period of this uptime, and the last that has ended.
     pub began: u64,
     pub ended: u64,
-    /// The seconds that each run is known to have lasted, until its period ends.
+    /// The seconds that each uptime is known to have lasted, until its period ends.
     pub(crate) ages: BTreeMap<u64, u64>,
     /// The bytes that wait, and the [`Held::end`] that was reached in each period.
     pub logs: BTreeMap<GroupId, (u64, BTreeMap<u64, u64>)>,
@@ -39,22 +40,22 @@ pub struct Held {
     pub end: u64,
 }
 
-/// A log may delete the objects of this run, and those that end by this offset.
+/// A log may delete the objects of this uptime, and those that end by this offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Permit {
-    pub run: u32,
+    pub uptime: u32,
     pub end: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GraceChange {
-    /// Begins a run, unless another node has done so since the period `after`.
+    /// Begins an uptime, unless another node has done so since the period `after`.
     Begin {
         after: u64,
         time: u64,
     },
-    /// The run with this period has lasted this many seconds. Which periods have thereby ended is decided when
+    /// The period of an uptime, and the seconds that the uptime has lasted. Which periods have thereby ended is decided when
     /// the entry is applied, because its author may know an outdated length.
     Age(u64, u64),
     Hold(Vec<(GroupId, Held)>),
@@ -79,7 +80,10 @@ impl Grace {
             true => self.end_in(group, self.ended),
             false => u64::MAX,
         };
-        Permit { run: self.run, end }
+        Permit {
+            uptime: self.uptime,
+            end,
+        }
     }
 
     fn end_in(&self, group: GroupId, period: u64) -> u64 {
@@ -87,7 +91,7 @@ impl Grace {
         ends.and_then(Iterator::last).map_or(0, |it| *it.1)
     }
 
-    /// What to commit at this age of the run, in seconds.
+    /// What to commit at this age of the uptime, in seconds.
     #[must_use]
     pub fn due(&self, age: u64) -> Option<GraceChange> {
         self.waiting()?;
@@ -101,7 +105,7 @@ impl Grace {
         self.ages.get(&self.began).copied().unwrap_or(0)
     }
 
-    /// The last period that has ended at this age of the run.
+    /// The last period that has ended at this age of the uptime.
     fn ended_at(&self, age: u64) -> u64 {
         let (earlier, mut sum) = (self.ages.range(..self.began).rev(), 0);
         for (period, age) in [(&self.began, &age)].into_iter().chain(earlier) {

@@ -11,7 +11,7 @@ pub enum Settings {
 }
 
 impl Settings {
-    /// The same after a peer has announced this [`access_revision`](super::Topology::access_revision).
+    /// The same after a peer has announced this [`restriction_revision`](super::Topology::restriction_revision).
     #[must_use]
     pub fn with_announced(self, revision: u64) -> Self {
         self.max(Self::Needs(revision))

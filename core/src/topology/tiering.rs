@@ -110,7 +110,7 @@ impl Archive {
     }
 
     #[must_use]
-    pub fn is_cut_off(&self, node: NodeId) -> bool {
+    pub fn lacks_archive(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|it| it.is_cut_off)
     }
 
@@ -172,8 +172,10 @@ impl Topology {
     }
 
     /// Whether the node cannot use the archive, although another can.
-    pub(crate) fn is_cut_off(&self, node: NodeId) -> bool {
-        self.archive.as_ref().is_some_and(|it| it.is_cut_off(node))
+    pub(crate) fn lacks_archive(&self, node: NodeId) -> bool {
+        self.archive
+            .as_ref()
+            .is_some_and(|it| it.lacks_archive(node))
     }
 
     /// Whether any log may have objects in the archive.

@@ -180,7 +180,7 @@ impl Node {
     pub(crate) fn enable_links(&mut self, share: u64, level: Level) {
         let fixed = Topology::fixed(&self.config.voters, &self.config.logs, &Placement::SINGLE);
         let topology = Arc::make_mut(self.topology.insert(Arc::new(fixed)));
-        (topology.level, self.setup.link_share) = (level, Some(share));
+        (topology.level, self.setup.shared_percent_min) = (level, Some(share));
     }
 
     /// The file that a pending operation shares.
@@ -194,7 +194,7 @@ impl Node {
         let spans = share.spans.iter().map(|span| {
             let (range, (group, number)) = (span.range(), span.segment);
             let mut bytes = vec![0; (range.end - range.start) as usize];
-            let journal = |at, size| self.disk.read(File::Journal(share.slot), at, size);
+            let journal = |at, size| self.disk.read(File::Journal(share.ring_position), at, size);
             (span.fill(range.start, &mut bytes, journal)).expect("a readable journal");
             (File::Segment(group, number), range.start, bytes.into())
         });

@@ -215,10 +215,12 @@ impl Service {
                     .values_mut()
                     .for_each(|it| it.0.described = None);
             }
-            let run = self
+            let uptime = self
                 .topology_of_run()
-                .and_then(|it| Some(it.archive.as_ref()?.grace.run));
-            tiers.retain(|it| self.claimed.get() == Some(it.archive) && run == Some(it.permit.run));
+                .and_then(|it| Some(it.archive.as_ref()?.grace.uptime));
+            tiers.retain(|it| {
+                self.claimed.get() == Some(it.archive) && uptime == Some(it.permit.uptime)
+            });
             let (now, level) = (seconds_since_boot(), self.topology().level);
             let due = |it: &mut Uploader, tier: &Tier| {
                 let is_due = it.archiver.is_due(tier, now) || it.wants_description(tier, level);

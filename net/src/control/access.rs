@@ -33,7 +33,7 @@ impl Control {
             security.set_policy(Arc::clone(catalog.policy()));
             freshness.set_identity(topology.identity);
             freshness.on_enforced(topology.revision);
-            freshness.on_announced(topology.access_revision);
+            freshness.on_announced(topology.restriction_revision);
             self.setup.shards.update_access();
         }
     }

@@ -217,12 +217,12 @@ impl Control {
             else {
                 continue;
             };
-            let mut is_cut_off = archive.is_cut_off(node);
+            let mut is_cut_off = archive.lacks_archive(node);
             if !is_cut_off && !lock(&self.shared.archive_metrics).is_failing {
                 (pause, due) = (PROBE_PAUSE_MIN, Instant::now());
             } else if Instant::now() >= due && archive.confirms(node, home) {
                 let has_copy = lock(&self.archive.standing).difference.is_some();
-                is_cut_off = has_copy || self.is_cut_off(archive).await;
+                is_cut_off = has_copy || self.lacks_archive(archive).await;
                 (pause, due) = (PROBE_PAUSE_MAX.min(2 * pause), Instant::now() + pause);
             }
             let own = self.catalog().topology().nodes.get(&node).cloned();
@@ -260,18 +260,18 @@ impl Control {
     }
 
     /// An outage for all nodes cuts off none, because no other leader would do better.
-    async fn is_cut_off(&self, archive: &Archive) -> bool {
+    async fn lacks_archive(&self, archive: &Archive) -> bool {
         let (location, me) = (&archive.location, self.me());
         let newest = archive::probe(location, archive.id, me).await;
         if newest.is_ok_and(|it| !archive.has_outgrown(it)) {
             return false;
-        } else if archive.is_cut_off(me) {
+        } else if archive.lacks_archive(me) {
             return true;
         }
         let others = self
             .all_nodes()
             .into_iter()
-            .filter(|it| *it != me && !archive.is_cut_off(*it));
+            .filter(|it| *it != me && !archive.lacks_archive(*it));
         let request = Local::ProbeArchive(location.clone(), archive.id);
         let answers = self
             .ask_all::<Option<String>>(others.collect(), request)

@@ -226,7 +226,7 @@ impl Control {
                 let mut accepted = self.change(&author, id, guard, &change, if_version).await?;
                 let changes_limits =
                     matches!(change, Change::AlterLogs(..) | Change::AlterTopic(..))
-                        && self.catalog().topology().access_revision > before;
+                        && self.catalog().topology().restriction_revision > before;
                 if change.is_about_access() || changes_limits {
                     accepted.unconfirmed = self.confirm_access().await;
                 } else {

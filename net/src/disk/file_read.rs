@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use ringwood_core::limits::SECTOR_SIZE;
-use ringwood_core::log::segment::link::LinkMap;
+use ringwood_core::log::segment::link::ExtentMap;
 use ringwood_core::shard::ReadBuffer;
 
 use super::Packs;
@@ -182,7 +182,7 @@ impl FileRead {
             return None;
         }
         let (mut done, mut missing) = (self.map_reads.iter(), None);
-        let map = LinkMap::find(|position, size| {
+        let map = ExtentMap::find(|position, size| {
             done.next().cloned().unwrap_or_else(|| {
                 missing.get_or_insert(position..position + size as u64);
                 Bytes::new()

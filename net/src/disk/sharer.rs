@@ -73,8 +73,8 @@ impl Sharer {
         let directory = Arc::clone(directory);
         let work = move |request| match request {
             Request::Share(share) => Done::Shared {
-                result: shared.add(&mut directory.shared(), share.slot, &share.spans),
-                is_linked: directory.review_journal(share.slot),
+                result: shared.add(&mut directory.shared(), share.ring_position, &share.spans),
+                is_linked: directory.review_journal(share.ring_position),
                 share,
             },
             Request::MakeFree(write) => {
@@ -163,8 +163,8 @@ impl Sharer {
             Done::Shared {
                 share, is_linked, ..
             } => {
-                self.is_linked[share.slot as usize] = *is_linked;
-                self.filled_sizes[share.slot as usize] = 0;
+                self.is_linked[share.ring_position as usize] = *is_linked;
+                self.filled_sizes[share.ring_position as usize] = 0;
             }
             Done::MadeFree(..) => {}
             // After an error the file is used as it is.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ringwood_core::id::{GroupId, Nanos};
 use ringwood_core::limits::JOURNAL_FILE_COUNT;
-use ringwood_core::log::segment::link::LinkMap;
+use ringwood_core::log::segment::link::ExtentMap;
 use ringwood_core::shared::holes;
 use rustix::fs::{AtFlags, FallocateFlags, OFlags, Stat};
 use rustix::io::Errno;
@@ -182,7 +182,7 @@ impl Directory {
         for segment in segments {
             let map = self.read_map(*segment)?;
             is_known &= map.is_some() && is_name(link_name(segment))?;
-            needed.extend(map.iter().flat_map(LinkMap::sources));
+            needed.extend(map.iter().flat_map(ExtentMap::sources));
         }
         for hole in holes(needed, HOLE_SIZE_MIN)
             .into_iter()
@@ -197,7 +197,7 @@ impl Directory {
     }
 
     /// Reads a segment's map without the file's lock, which the shard may hold.
-    fn read_map(&self, (group, number): (GroupId, u32)) -> Result<Option<LinkMap>, DiskError> {
+    fn read_map(&self, (group, number): (GroupId, u32)) -> Result<Option<ExtentMap>, DiskError> {
         let name = relative_path(group, number, "");
         may_be_interrupted();
         let opened = self.open_at(
@@ -206,7 +206,7 @@ impl Directory {
         );
         let file = File::from(opened.map_err(DiskError::io("opening", &self.path.join(name)))?);
         let read = |position, size| read_around_errors(&file, position, size).unwrap_or_default();
-        Ok(LinkMap::find(read))
+        Ok(ExtentMap::find(read))
     }
 
     fn stat(&self, name: &str) -> Result<Stat, DiskError> {
@@ -244,7 +244,7 @@ mod tests {
     const USED_SIZE: usize = 6 << 20;
 
     /// Links segment 0 of a group to the first journal file, as release 0.1.4 did.
-    fn link_segment(directory: &Directory, group: GroupId, map: &LinkMap) {
+    fn link_segment(directory: &Directory, group: GroupId, map: &ExtentMap) {
         let path = directory.segment_path(group, 0);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         let head = [vec![9; HEAD_SIZE], map.encode(HEAD_SIZE as u32).unwrap()].concat();
@@ -281,7 +281,7 @@ mod tests {
                     .wrapping_add(1);
                 (state >> 33) as usize % limit
             };
-            let (mut maps, mut blocks) = <([LinkMap; 3], [Vec<u8>; 3])>::default();
+            let (mut maps, mut blocks) = <([ExtentMap; 3], [Vec<u8>; 3])>::default();
             let mut at = 0;
             for log in (0..3).cycle() {
                 let size = 16 * (1 + below(16_000));

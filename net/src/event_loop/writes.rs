@@ -71,9 +71,14 @@ impl EventLoop {
         let packer = &self.files.packer;
         // A packed write whose checkpoint was lost would hide the span. The shard copies instead.
         match (share.spans.iter()).any(|it| packer.has_from(it.segment, it.range().start)) {
-            true => self.report_segment(now, share.write, Some(Shortage::Space)),
+            true => self.decline_share(now, share.write),
             false => self.files.sharer.share(share),
         }
+    }
+
+    fn decline_share(&mut self, now: Nanos, write: SegmentWriteId) {
+        self.files.shared.on_changed();
+        self.tell(now, Event::ShareDeclined(write));
     }
 
     /// Tells the shard that a segment write is durable, or which resource it lacked.
@@ -152,22 +157,25 @@ impl EventLoop {
         share: &Share,
         result: Result<bool, DiskError>,
     ) -> Result<(), DiskError> {
-        let shortage = match result {
-            Ok(is_shared) => (!is_shared).then_some(Shortage::Space),
+        match result {
+            Ok(true) => self.report_segment(now, share.write, None),
+            Ok(false) => self.decline_share(now, share.write),
             Err(
                 error @ DiskError::Io {
                     error: IoError::Device,
                     ..
                 },
             ) => return Err(error),
-            Err(error) => error.shortage().or_else(|| {
-                self.tell(now, Event::CannotLink);
+            Err(error) if error.shortage().is_some() => {
+                self.report_segment(now, share.write, error.shortage())
+            }
+            Err(error) => {
+                self.tell(now, Event::CannotShare);
                 let text = "segments will be copied from the journal, not linked to it";
                 self.notices.report(format!("{text}: {error}"));
-                Some(Shortage::Space)
-            }),
-        };
-        self.report_segment(now, share.write, shortage);
+                self.decline_share(now, share.write);
+            }
+        }
         Ok(())
     }
 

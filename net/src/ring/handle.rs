@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use ringwood_core::log::segment::link::LinkMap;
+use ringwood_core::log::segment::link::ExtentMap;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, sockopt};
@@ -264,7 +264,7 @@ impl WeakFile {
 pub(crate) struct Link {
     pub(crate) file: File,
     /// Read on first use.
-    pub(crate) map: OnceLock<Option<LinkMap>>,
+    pub(crate) map: OnceLock<Option<ExtentMap>>,
 }
 
 impl File {

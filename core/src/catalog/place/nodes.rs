@@ -173,7 +173,7 @@ impl Nodes {
                 penalty: match health.is_doubtful(id) {
                     true => SUSPECT,
                     false => {
-                        DRAINED * u8::from(member.is_drained || catalog.topology.is_cut_off(id))
+                        DRAINED * u8::from(member.is_drained || catalog.topology.lacks_archive(id))
                     }
                 },
                 rack: *racks.entry(&member.rack).or_insert(rack_count),

@@ -165,7 +165,7 @@ fn an_upgrade_commits_an_identity_and_nothing_new_is_stored_before_it() {
     let stored = |it: &Catalog| {
         (
             it.topology.identity,
-            it.topology.access_revision,
+            it.topology.restriction_revision,
             it.deleted_epochs.len(),
         )
     };

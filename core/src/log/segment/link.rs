@@ -60,14 +60,14 @@ impl Extent {
 
 /// Where consecutive blocks of a segment are in a journal file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LinkMap {
+pub struct ExtentMap {
     /// The position of the first block in the segment.
     position: u64,
     /// In ascending order of both `offset` and `source`.
     extents: Vec<Extent>,
 }
 
-impl LinkMap {
+impl ExtentMap {
     /// An empty map for blocks that start at this position of their segment.
     #[must_use]
     pub fn at(position: u64) -> Self {
@@ -290,7 +290,7 @@ mod tests {
     /// A journal file, a segment that is linked to it, and what a reader must see.
     fn linked(rng: &mut Rng) -> (Vec<u8>, Vec<u8>, Vec<u8>) {
         let journal: Vec<u8> = (0..1 << 20).map(|at| (at % 251 + 1) as u8).collect();
-        let (mut map, mut expected) = (LinkMap::default(), vec![9; HEAD_SIZE]);
+        let (mut map, mut expected) = (ExtentMap::default(), vec![9; HEAD_SIZE]);
         let mut at = 0;
         while at < 800_000 {
             at += rng.below(2) * rng.below(100_000);
@@ -314,7 +314,7 @@ mod tests {
         for seed in 0..20 {
             let mut rng = Rng::new(seed);
             let (journal, segment, expected) = linked(&mut rng);
-            let map = LinkMap::find(reader(&segment)).unwrap();
+            let map = ExtentMap::find(reader(&segment)).unwrap();
             for _ in 0..50 {
                 let at = rng.below(2) * rng.below(segment.len() as u64);
                 let mut bytes = reader(&segment)(at, 1 + rng.below(700_000) as usize).to_vec();
@@ -334,7 +334,7 @@ mod tests {
     #[test]
     fn a_truncated_journal_file_reads_as_zeros() {
         let (_, mut segment, _) = linked(&mut Rng::new(1));
-        let map = LinkMap::find(reader(&segment)).unwrap();
+        let map = ExtentMap::find(reader(&segment)).unwrap();
         let nothing = |_, _| Ok::<_, Infallible>(Bytes::new());
         map.fill(0, &mut segment, nothing).unwrap();
         let hole = &segment[HEAD_SIZE..segment.len() - SECTOR_SIZE];
@@ -345,14 +345,14 @@ mod tests {
     fn either_copy_is_enough_and_no_flipped_bit_passes() {
         let (_, mut segment, _) = linked(&mut Rng::new(2));
         segment.truncate(HEAD_SIZE + 2 * SECTOR_SIZE);
-        let map = LinkMap::find(reader(&segment));
+        let map = ExtentMap::find(reader(&segment));
         assert!(map.is_some());
         for bit in (0..8 * SECTOR_SIZE).step_by(7) {
             let mut file = segment.clone();
             let copies = [bit % 2, 1 - bit % 2].map(|copy| HEAD_SIZE + copy * SECTOR_SIZE);
             for (copy, expected) in copies.into_iter().zip([&map, &None]) {
                 file[copy + bit / 8] ^= 1 << (bit % 8);
-                assert_eq!(&LinkMap::find(reader(&file)), expected, "bit {bit}");
+                assert_eq!(&ExtentMap::find(reader(&file)), expected, "bit {bit}");
             }
         }
     }
@@ -367,7 +367,7 @@ mod tests {
             copy[rng.below(64) as usize] = rng.below(256) as u8;
             let sum = checksum(copy);
             put_u32(copy, SUM_AT, sum);
-            if let Some(map) = LinkMap::find(reader(&file)) {
+            if let Some(map) = ExtentMap::find(reader(&file)) {
                 assert!(map.position <= HEAD_SIZE as u64 && map.size() <= JOURNAL_FILE_SIZE);
                 let read = |at, size| Ok::<_, Infallible>(reader(&journal)(at, size));
                 map.fill(0, &mut file, read).unwrap();
@@ -390,12 +390,12 @@ mod tests {
         let mut block = bytes::BytesMut::with_capacity(SECTOR_SIZE);
         let _ = BlockBuilder::begin(&mut block, start).finish(&mut block);
         segment[HEAD_SIZE..][..block.len()].copy_from_slice(&block);
-        assert_eq!(LinkMap::find(reader(&segment)), None);
+        assert_eq!(ExtentMap::find(reader(&segment)), None);
     }
 
     #[test]
     fn the_layout_is_the_published_one() {
-        let mut map = LinkMap::default();
+        let mut map = ExtentMap::default();
         assert!(map.push(96, 4_096) && map.push(4_192, 16) && map.push(8_288, 8_192));
         assert!(!map.push(8_288, 16) && !map.push(JOURNAL_FILE_SIZE, 16));
         let bytes = map.encode(16_384).unwrap();

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::link::LinkMap;
+use super::link::ExtentMap;
 use crate::frame::sum::crc32c;
 use crate::id::GroupId;
 use crate::limits::SECTOR_SIZE;
@@ -42,7 +42,7 @@ pub struct Span {
     /// The number that the shared file had in the journal.
     pub file: u64,
     /// Where the blocks are in both files.
-    pub map: Arc<LinkMap>,
+    pub map: Arc<ExtentMap>,
 }
 
 impl Span {
@@ -54,7 +54,7 @@ impl Span {
     }
 
     /// Fills in this span's part of `bytes`, which hold the segment from `position` on. `read` is as for
-    /// [`LinkMap::fill`].
+    /// [`ExtentMap::fill`].
     pub fn fill<E>(
         &self,
         position: u64,
@@ -75,7 +75,7 @@ impl Span {
             rest.try_get_u32_le().ok()?,
         );
         let (file, position) = (rest.try_get_u64_le().ok()?, rest.try_get_u64_le().ok()?);
-        let mut map = LinkMap::at(position);
+        let mut map = ExtentMap::at(position);
         for _ in 0..rest.try_get_u32_le().ok()? {
             let (source, size) = (rest.try_get_u32_le().ok()?, rest.try_get_u32_le().ok()?);
             map.push(source.into(), size.into()).then_some(())?;
@@ -168,7 +168,7 @@ mod tests {
     use crate::log::test_rng::Rng;
 
     fn list() -> SpanList {
-        let mut map = LinkMap::at(16_384);
+        let mut map = ExtentMap::at(16_384);
         assert!(map.push(96, 4_112) && map.push(8_288, 8_192));
         let span = Span {
             segment: (GroupId(3), 4),

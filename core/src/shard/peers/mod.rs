@@ -226,7 +226,7 @@ impl Peers<'_> {
         self.update_links();
         self.learn(v2::ClusterState {
             identity: self.cx.topology.identity,
-            access_revision: self.cx.topology.access_revision,
+            access_revision: self.cx.topology.restriction_revision,
         });
         self.announce_changes(old);
     }

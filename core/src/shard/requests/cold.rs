@@ -71,10 +71,10 @@ impl Requests<'_> {
             return;
         };
         let (group, request) = (&self.replicas.groups[slot], &read.request);
-        let is_cut_off = self.cx.topology.is_cut_off(self.cx.config.me);
+        let lacks_archive = self.cx.topology.lacks_archive(self.cx.config.me);
         let outcome = match result {
             _ if read.want.is_reached(group.start().0, 0) => FetchOutcome::Trimmed,
-            ColdResult::Unavailable if is_cut_off && !group.raft().is_leader() => {
+            ColdResult::Unavailable if lacks_archive && !group.raft().is_leader() => {
                 FetchOutcome::NotLeader
             }
             ColdResult::Unavailable => return self.reply_unavailable(slot, request),

@@ -13,7 +13,7 @@ use super::{RepairStatus, Storage};
 use crate::bugs::{self, Bug};
 use crate::id::Index;
 use crate::log::arena::Arenas;
-use crate::log::segment::link::LinkMap;
+use crate::log::segment::link::ExtentMap;
 use crate::log::segment::span::Span;
 use crate::shard::common::Slot;
 use crate::shard::{Request, SegmentWriteId};
@@ -24,7 +24,7 @@ pub struct Share {
     /// Reported when the file's name and its table are durable.
     pub write: SegmentWriteId,
     /// The journal file. It must never be overwritten afterwards.
-    pub slot: u32,
+    pub ring_position: u32,
     /// One for each log, and at least one. Their segments exist.
     pub spans: Vec<Span>,
 }
@@ -78,10 +78,10 @@ impl Storage<'_> {
     }
 
     /// The first waiting blocks, as far as they are in `file`, and the last of them; `None` if they are too few.
-    fn map_file(&self, slot: Slot, file: u64) -> Option<(LinkMap, Index)> {
+    fn map_file(&self, slot: Slot, file: u64) -> Option<(ExtentMap, Index)> {
         let (group, ring) = (&self.replicas.groups[slot], self.cx.shape.ring);
         let committed = group.raft().commit().min(group.raft().durable());
-        let (mut map, mut through) = (LinkMap::default(), group.segmented());
+        let (mut map, mut through) = (ExtentMap::default(), group.segmented());
         while through < committed
             && let Some(entry) = group.tail().entry(through.next())
             && ring.file_of(entry.place.lsn) == file
@@ -135,7 +135,11 @@ impl Storage<'_> {
             }
             let write = *round.write.insert(self.storage.next_write_id());
             let slot = self.cx.shape.ring.slot_of(round.file);
-            self.cx.ask(Request::Share(Share { write, slot, spans }));
+            self.cx.ask(Request::Share(Share {
+                write,
+                ring_position: slot,
+                spans,
+            }));
             if bugs::is_on(Bug::CheckpointBeforeTableSync) {
                 self.end_spans(&round.members, true);
             }
@@ -176,7 +180,7 @@ impl Storage<'_> {
     }
 
     /// Returns false if the write was not the round's.
-    pub(super) fn end_round(&mut self, write: SegmentWriteId, is_stored: bool) -> bool {
+    pub(crate) fn end_round(&mut self, write: SegmentWriteId, is_stored: bool) -> bool {
         let sharing = &mut self.storage.sharing;
         let Some(round) = sharing.round.take_if(|it| it.write == Some(write)) else {
             return false;

@@ -13,11 +13,11 @@ use crate::log::ring::Strain;
 use crate::shard::common::Slot;
 use crate::shard::replicas::ReplicasState;
 
-/// The least average append, as a part of a file: 1 KiB. Other logs' blocks lie between a log's blocks, so each one
+/// That makes the average append at least 1 KiB. Other logs' blocks lie between a log's blocks, so each one
 /// costs a read of its own. The appends of one file are also applied to the producer tables in one turn, which must
 /// stay short. A thousand busy logs have appends of about twice that, and their producers are slowed
 /// whenever a file must be copied.
-const APPEND_PART: u64 = 65_536;
+const APPENDS_PER_FILE_MAX: u64 = 65_536;
 /// The least span: 16 KiB. That bounds the spans of a table and of a map.
 pub(super) const SPAN_PART: u64 = 4_096;
 
@@ -80,7 +80,7 @@ impl Storage<'_> {
         let limit = limit.min(shape.backlog_size_max());
         let suits = self.cx.topology.has_shared_files()
             && group.unsegmented_size() < limit
-            && size * APPEND_PART >= append_count * shape.ring.file_size
+            && size * APPENDS_PER_FILE_MAX >= append_count * shape.ring.file_size
             && !writer.is_roll_due
             && writer.lost_until.is_none()
             && !group.is_retired()
@@ -182,8 +182,7 @@ impl Storage<'_> {
         (sharing.review_at, sharing.review_lsn) = (Some(at), Lsn(lsn));
     }
 
-    /// `span` bytes of the file are written.
-    fn contents(&self, file: u64, span: u64, repairs: &impl RepairStatus) -> Contents {
+    fn contents(&self, file: u64, written_size: u64, repairs: &impl RepairStatus) -> Contents {
         let mut contents = Contents::default();
         for (slot, writer) in self.storage.writers.iter() {
             if self.wait_limit(slot, repairs).is_none() {
@@ -197,7 +196,7 @@ impl Storage<'_> {
                     (size, last) = (size + u64::from(entry.size), index);
                 }
             }
-            if size > 0 && size >= span / SPAN_PART {
+            if size > 0 && size >= written_size / SPAN_PART {
                 contents.size += size;
                 contents.log_count += 1;
                 contents.has_uncommitted |= last > group.raft().commit();

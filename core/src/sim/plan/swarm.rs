@@ -449,7 +449,7 @@ impl Swarm {
 
     /// The share of a journal file that logs must fill for it to be shared. Simulated flushes are mostly
     /// padding, so it is far below that of a real node.
-    pub(crate) fn link_share(&self) -> Option<u64> {
+    pub(crate) fn shared_percent_min(&self) -> Option<u64> {
         [None, Some(2), Some(10), Some(2)][(self.seed / 2 % 4) as usize]
     }
 

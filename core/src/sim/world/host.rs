@@ -27,8 +27,9 @@ impl World<'_> {
             }
             Event::CatalogRead(_) => Some("`read_catalog` passes it, without counting a step"),
             Event::Loaded(..) => Some("`Input::Loaded` has the same handler"),
+            Event::ShareDeclined(_) => Some("`Input::SegmentRefused` has the same handler"),
             Event::CertificateExpired | Event::Rebalance => Some("it only hands leadership over"),
-            Event::CannotLink => Some("it only selects copying, which a quarter of the seeds use"),
+            Event::CannotShare => Some("it only selects copying, which a quarter of the seeds use"),
             Event::Expanded(..) => Some("no client stores Kafka batches"),
             Event::OffersFileChecks | Event::FilesChecked(_) => {
                 Some("the tests of the disk's shared files run the check")
@@ -46,7 +47,7 @@ impl World<'_> {
 
     /// Ends the pause of retention that follows a start, or limits it to a topology that lags.
     pub(super) fn read_catalog(&mut self, node: Party) {
-        let revision = (self.operator.as_ref()).map_or(0, |it| it.topology().access_revision);
+        let revision = (self.operator.as_ref()).map_or(0, |it| it.topology().restriction_revision);
         let now = self.now;
         let it = self.process(node);
         it.catalog_at = Nanos(u64::MAX);

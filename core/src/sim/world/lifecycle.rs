@@ -30,7 +30,7 @@ impl World<'_> {
         // The real event loop also syncs these files before reading them.
         machine.disk.sync_pairs();
         machine.disk.open_shared();
-        if self.swarm.has_packs() || self.burst_swarm.link_share().is_some() {
+        if self.swarm.has_packs() || self.burst_swarm.shared_percent_min().is_some() {
             machine.disk.open_packs();
         }
         machine.generation += 1;
@@ -58,7 +58,7 @@ impl World<'_> {
             has_short_turns: self.burst_swarm.defers_upkeep(),
             election_timeouts: (timeout_min, self.timeout_max.unwrap_or(timeout_max)),
             read_lease: self.burst_swarm.read_lease(),
-            link_share: self.burst_swarm.link_share(),
+            shared_percent_min: self.burst_swarm.shared_percent_min(),
             ..Setup::default()
         };
         let misread = self.misread(node);

@@ -416,7 +416,7 @@ impl World<'_> {
         let topology = self.operator().topology();
         let state = ClusterState {
             identity: topology.identity,
-            access_revision: topology.access_revision,
+            access_revision: topology.restriction_revision,
         };
         let count = self.nodes.len() as u64;
         let node = self.services().rng.below(count) as usize;

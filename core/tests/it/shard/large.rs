@@ -154,7 +154,7 @@ fn the_first_record_after_a_trim_survives_restarts_repairs_and_moves() {
     let mut log = Log::new(2);
     // A shared journal file would be one segment for all records.
     for node in 0..4 {
-        log.cluster.nodes[node].setup.link_share = None;
+        log.cluster.nodes[node].setup.shared_percent_min = None;
         log.cluster.restart(node);
     }
     let sizes = [150_000, 100, 90_000, 200_000, 5_000, 130_000, 130_000, 100];

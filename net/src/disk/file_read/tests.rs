@@ -46,7 +46,7 @@ impl Linked {
     fn new(path: &Path, access: Access) -> Self {
         let directory = Directory::open(path, access).unwrap();
         let journal: Vec<u8> = (0..4 << 20).map(|at| (at % 251 + 1) as u8).collect();
-        let (mut map, mut expected) = (LinkMap::default(), vec![9; HEAD_SIZE]);
+        let (mut map, mut expected) = (ExtentMap::default(), vec![9; HEAD_SIZE]);
         let mut at = 0;
         for gap in [96, 70_000, 4_000].into_iter().cycle().take(60) {
             at += gap;

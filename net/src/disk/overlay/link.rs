@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::{JOURNAL_FILE_SIZE, SECTOR_SIZE};
-use ringwood_core::log::segment::link::LinkMap;
+use ringwood_core::log::segment::link::ExtentMap;
 use ringwood_core::shared::{Name, ReadDisk};
 use rustix::fs::{AtFlags, FallocateFlags, OFlags};
 use rustix::io::Errno;
@@ -152,7 +152,7 @@ pub(in crate::disk) fn read_through_link(
     };
     if link.map.get().is_none() {
         let mut failure = Ok(());
-        let map = LinkMap::find(|position, size| {
+        let map = ExtentMap::find(|position, size| {
             let bytes = read_around_errors(file, position, size);
             bytes
                 .inspect_err(|error| failure = Err(*error))

@@ -14,7 +14,7 @@ pub(crate) mod shared;
 use std::ops::Range;
 use std::sync::Arc;
 
-use ringwood_core::log::segment::link::LinkMap;
+use ringwood_core::log::segment::link::ExtentMap;
 use ringwood_core::pack::Segment;
 use ringwood_core::shared::Spans;
 use rustix::fs::OFlags;
@@ -40,7 +40,7 @@ impl Location {
         }
     }
 
-    fn mapped(file: &File, map: &LinkMap, range: Range<u64>) -> Option<Self> {
+    fn mapped(file: &File, map: &ExtentMap, range: Range<u64>) -> Option<Self> {
         let extents = map.adjacent_sources(range);
         Some(Self {
             file: Some(file.clone()),

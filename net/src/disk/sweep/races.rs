@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::{JOURNAL_FILE_COUNT, SECTOR_SIZE};
-use ringwood_core::log::segment::link::LinkMap;
+use ringwood_core::log::segment::link::ExtentMap;
 
 use self::Change::{Delete, KeepAsLost, Link, Rebuild, ReplaceJournal};
 use crate::disk::segments::relative_path;
@@ -70,7 +70,7 @@ impl Run {
         let journal = self.home.join(journal_name(0));
         match change {
             Link(group) => {
-                let (mut map, size) = (LinkMap::default(), PART_SIZE as u64);
+                let (mut map, size) = (ExtentMap::default(), PART_SIZE as u64);
                 assert!(map.push(u64::from(group) * size, size));
                 let head = vec![9; 4 * SECTOR_SIZE];
                 let map = map.encode(head.len() as u32).unwrap();

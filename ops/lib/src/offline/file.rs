@@ -11,7 +11,7 @@ use bytes::Bytes;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::SECTOR_SIZE;
 use ringwood_core::log::recovery::DiskFault;
-use ringwood_core::log::segment::link::LinkMap;
+use ringwood_core::log::segment::link::ExtentMap;
 use ringwood_core::log::segment::span::SpanList;
 use ringwood_core::pack::Segment;
 use ringwood_core::shared::{self, Name, ReadDisk, SharedFiles, Span, Spans};
@@ -31,7 +31,7 @@ pub struct OpenFile {
     file: File,
     pub size: u64,
     /// For a linked segment: where its blocks are, and the journal file that holds them.
-    link: Option<Box<(LinkMap, Self)>>,
+    link: Option<Box<(ExtentMap, Self)>>,
     /// The part of a segment that is in packs.
     packed: Option<Packed>,
     /// The parts of a segment that are in shared files.
@@ -111,8 +111,8 @@ impl OpenFile {
         Ok(segment)
     }
 
-    fn link_map(&self) -> Option<LinkMap> {
-        LinkMap::find(|position, size| self.read_sectors(position, size))
+    fn link_map(&self) -> Option<ExtentMap> {
+        ExtentMap::find(|position, size| self.read_sectors(position, size))
     }
 
     /// Whether parts of it were freed.

@@ -62,8 +62,11 @@ impl Disk {
 
     /// Makes a journal file a shared file. Returns whether its spans are durable.
     pub(crate) fn share(&mut self, share: &Share) -> bool {
-        let is_shared = self.shared_files().add(self, share.slot, &share.spans) == Ok(true);
-        let journal = self.journal[share.slot as usize].content.share();
+        let is_shared = self
+            .shared_files()
+            .add(self, share.ring_position, &share.spans)
+            == Ok(true);
+        let journal = self.journal[share.ring_position as usize].content.share();
         for span in &share.spans {
             let (segment, Range { start, end }) = (span.segment, span.range());
             let mut bytes = vec![0; (end - start) as usize];

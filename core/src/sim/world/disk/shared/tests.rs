@@ -7,7 +7,7 @@ use super::*;
 use crate::bugs::{self, Bug};
 use crate::id::Nanos;
 use crate::log::ring::Ring;
-use crate::log::segment::link::LinkMap;
+use crate::log::segment::link::ExtentMap;
 use crate::shared::{Covered, Findings, Next, Span};
 use crate::sim::rng::Rng;
 
@@ -82,7 +82,7 @@ impl Model {
     fn share(&mut self) -> Result<(), Refused> {
         let journal = self.noise(FILE_SIZE);
         self.disk.journal[0].put(0, &journal, true);
-        let end = |group| LinkMap::at(self.segments[&self.active(group)].len() as u64);
+        let end = |group| ExtentMap::at(self.segments[&self.active(group)].len() as u64);
         let (mut maps, mut blocks, mut at) = (GROUPS.map(end), GROUPS.map(|_| Vec::<u8>::new()), 0);
         for log in (0..GROUPS.len()).cycle() {
             let size = 16 * self.rng.between(1, 600) as usize;
