@@ -1,6 +1,7 @@
 //! `bench`: turns flags into a load for `ringwood-bench`, and prints the report. The client and the
 //! load generator share this thread.
 
+mod args;
 mod brokers;
 mod compare;
 mod failover;
@@ -31,36 +32,27 @@ use ringwood_bench::floor::{self, FloorError, FloorOptions};
 use ringwood_bench::floor_report::FloorReport;
 use ringwood_bench::hiccups::Meter;
 use ringwood_bench::intervals::Intervals;
-use ringwood_bench::kafka::Compression;
 use ringwood_bench::objective::{Objective, Search};
-use ringwood_bench::payload::Payload;
-use ringwood_bench::readers::{Group, ReadFrom, Readers};
+use ringwood_bench::readers::{Group, Readers};
 use ringwood_bench::repeats::Repeats;
 use ringwood_bench::report::Report;
-use ringwood_bench::schedule::{Arrivals, RATE_MAX, Window};
-use ringwood_bench::stamp::STAMP_SIZE;
+use ringwood_bench::schedule::Window;
 use ringwood_bench::sweep::{Ladder, Sweep};
-use ringwood_bench::workload::{Mode, Plan};
-use ringwood_core::limits::GROUP_COUNT_MAX;
+use ringwood_bench::workload::Plan;
 use ringwood_net::client::NotCommittedReason;
 use ringwood_net::clock;
-use ringwood_net::ring::SpinMode;
 use ringwood_ops::cli::exit::{Exit, Failure};
-use ringwood_ops::cli::flags::{Global, parse_log_name};
+use ringwood_ops::cli::flags::Global;
 use ringwood_ops::cli::output::{self, Output};
 use ringwood_ops::cli::signals::Stop;
-use ringwood_ops::cli::units::{count_in, parse_duration};
-use ringwood_ops::cli::{address, refusal, signals};
+use ringwood_ops::cli::units::parse_duration;
+use ringwood_ops::cli::{refusal, signals};
 use ringwood_ops::remote::connect;
 use serde::Serialize;
 
-use self::target::{Connection, Target, parse_batch_size};
-use crate::command::bench::parse::{
-    ArrivalPattern, parse_arrivals, parse_ladder, parse_objective, parse_payload, parse_read_from,
-};
-
-/// Higher concurrency only lengthens queues.
-const CONCURRENCY_MAX: u64 = 1 << 20;
+pub(crate) use self::args::Args;
+use self::args::Subcommand;
+use self::target::{Connection, Target};
 
 pub(super) const DURATION_MAX: Duration = Duration::from_secs(86_400);
 
@@ -72,292 +64,6 @@ const ROUND_TRIP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Added to the append timeout when waiting for the last outcomes.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
-
-/// Measure append latency and throughput
-///
-/// The default is an open loop: appends follow a fixed schedule, and latency counts from the
-/// scheduled time, which avoids coordinated omission. --closed keeps a fixed number of appends in
-/// flight instead, which understates stalls. The records stay in the log, unless it is a
-/// scratch log. Ctrl-C ends the run, and prints and saves what it has measured.
-///
-/// Latency rows:
-///   response  scheduled to acknowledged
-///   service   sent to acknowledged
-///   slip      scheduled to sent: the load generator's own delay
-///   delivery  scheduled to received by a subscriber, which follows all logs (--subscribers)
-///   reader    scheduled to received by a reader that follows one log (--readers; records from 16 B)
-///   hiccup    delays of a thread that only sleeps: the machine's stalls, not Ringwood's
-///
-/// A run is marked invalid if errors or a lasting backlog keep it below 99.9 % of its rate, if slip
-/// is most of p50 or p99 response, if the generator ran out of CPU, or if a subscriber missed a
-/// record. Less slip, or halves of a run that differ, give a caution. ~ marks a percentile with
-/// fewer than 100 samples above it.
-///
-/// --floor needs no cluster. It measures the lowest latency that this machine allows a durable
-/// append: two loopback round trips plus one of three concurrent 4 KiB durable writes.
-#[derive(Debug, clap::Args)]
-#[command(
-    verbatim_doc_comment,
-    args_conflicts_with_subcommands = true,
-    after_help = "\
-Examples:
-  ringwood bench --rate 20000 --duration 30s
-  ringwood bench --scratch --rate 50k
-  ringwood bench --closed --concurrency 1
-  ringwood bench --closed --concurrency 1024 --payload 1KiB -o json | jq .acked_per_s
-  ringwood bench --closed --concurrency 1024 --arrivals bursts:64
-  ringwood bench --rate 20000 --arrivals poisson --seed 7 --repeats 5
-  ringwood bench --sweep rate=10k..1M:x1.5 --duration 5s
-  ringwood bench --payload 64..4KiB:lognormal --producers 4 --hdr-log run.hlog
-  ringwood bench --scratch --logs 100 --payload 1KiB --subscribers 4
-  ringwood bench --rate 2000 --readers 1 --read-from start
-  ringwood bench --kafka 127.0.0.1:9092 --logs 6 --closed --concurrency 4096 --readers 6
-  ringwood bench --kafka 127.0.0.1:9092 --rate 2000000 --prepared 1000 --json-records --compression zstd
-  ringwood bench --kafka kafka-1:9093 --tls-ca ca.crt --sasl scram-sha-512 --sasl-user alice
-  ringwood bench --slo p99=5ms --rate 20000
-  ringwood bench --floor --dir /var/lib/ringwood"
-)]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    subcommand: Option<Subcommand>,
-
-    /// Appends per second, 1 to 100000000
-    #[arg(long, value_name = "N", default_value = "10000")]
-    #[arg(value_parser = count_in::<u64>(1..=RATE_MAX))]
-    pub(super) rate: u64,
-
-    /// Arrival pattern: even, poisson (not with --closed), or bursts:N with N from 1 to 1048576
-    #[arg(long, value_name = "HOW", default_value = "even", value_parser = parse_arrivals)]
-    arrivals: ArrivalPattern,
-
-    /// Random seed; the same seed gives the same schedule and record sizes
-    #[arg(long, value_name = "N", default_value = "1")]
-    seed: u64,
-
-    /// Closed loop: keep --concurrency appends in flight instead of following a schedule
-    #[arg(long, conflicts_with = "rate")]
-    closed: bool,
-
-    /// Appends to keep in flight, 1 to 1048576
-    #[arg(long, value_name = "N", default_value = "1", requires = "closed")]
-    #[arg(value_parser = count_in::<usize>(1..=CONCURRENCY_MAX))]
-    concurrency: usize,
-
-    /// Record size, 0 to 1MiB, or a distribution: 64..4KiB, 64..4KiB:lognormal, 64=9,4KiB=1
-    /// (weights)
-    #[arg(long, value_name = "SIZE", default_value = "256", value_parser = parse_payload)]
-    payload: Payload,
-
-    /// Number of appending clients, each with its own connections, 1 to 256
-    #[arg(long, value_name = "N", default_value = "1")]
-    #[arg(value_parser = count_in::<usize>(1..=256))]
-    producers: usize,
-    /// Append with this fencing token; a log given with --log then refuses appends without one
-    #[arg(long, value_name = "TOKEN", conflicts_with = "floor")]
-    fence: Option<u64>,
-
-    /// Busy-poll for replies to cut latency: adaptive, never, or always (for up to 1 ms after each
-    /// append; uses up to a full core)
-    #[arg(long, value_name = "WHEN", default_value = "adaptive", value_parser = super::serve::parse_spin)]
-    #[arg(conflicts_with_all = ["kafka", "floor"])]
-    spin: SpinMode,
-
-    /// Number of subscribers, each following all of the logs, 0 to 256
-    ///
-    /// After the load, the run waits for their last records until none has arrived for --timeout
-    /// (30s by default). A missing record counts with its age at that time.
-    #[arg(long, value_name = "N", default_value = "0", conflicts_with_all = ["prepared", "floor"])]
-    #[arg(value_parser = count_in::<usize>(0..=256))]
-    subscribers: usize,
-
-    /// Number of concurrent readers, each reading one of the logs, 0 to 256
-    #[arg(long, value_name = "N", default_value = "0")]
-    #[arg(value_parser = count_in::<usize>(0..=256))]
-    readers: usize,
-
-    /// Where readers begin: start (reread the whole log in a loop) or end (follow new records)
-    #[arg(
-        long,
-        value_name = "WHERE",
-        default_value = "end",
-        requires = "readers"
-    )]
-    #[arg(value_parser = parse_read_from)]
-    read_from: ReadFrom,
-
-    /// Write response times to FILE as an HdrHistogram interval log, in nanoseconds
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["repeats", "sweep", "slo"])]
-    hdr_log: Option<PathBuf>,
-
-    /// How long to measure
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_positive_duration)]
-    duration: Duration,
-
-    /// Unmeasured load before the measurement
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_duration)]
-    warmup: Duration,
-
-    /// Logs to append to, round-robin [default: log-0, unless an application may use it]
-    #[arg(long, value_name = "LOG,..", value_delimiter = ',')]
-    #[arg(value_parser = parse_log_name)]
-    log: Vec<String>,
-
-    /// Append to a new log, or to --logs N new ones, and delete them afterwards
-    ///
-    /// Without --log, this is the default with --fence, and wherever log-0 could be an application's.
-    #[arg(long, conflicts_with_all = ["log", "floor"])]
-    scratch: bool,
-
-    /// Append to N logs, log-0 to log-(N-1); missing ones are created
-    #[arg(long, value_name = "N", conflicts_with_all = ["log", "floor"])]
-    #[arg(value_parser = count_in::<usize>(1..=GROUP_COUNT_MAX as u64))]
-    logs: Option<usize>,
-
-    /// Use the Kafka protocol, with these brokers of any cluster; the log T-N is partition N of topic T
-    #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',', value_parser = address::parse_kafka)]
-    #[arg(conflicts_with_all = ["fence", "floor"])]
-    kafka: Vec<String>,
-
-    #[command(flatten)]
-    sasl: brokers::Sasl,
-
-    /// Size at which a Kafka batch ends, up to 1MiB
-    #[arg(long, value_name = "SIZE", default_value = "256KiB", requires = "kafka", value_parser = parse_batch_size)]
-    batch_size: usize,
-
-    /// Send Kafka batches of N records, 1 to 65536, that are built before the run
-    ///
-    /// The generator then does no work per record. --rate and --concurrency still count records, and
-    /// are rounded up to whole batches. Each batch is one latency sample, and readers time none.
-    #[arg(long, value_name = "N", requires = "kafka", conflicts_with_all = ["batch_size", "slo"])]
-    #[arg(value_parser = count_in::<usize>(1..=1 << 16))]
-    prepared: Option<usize>,
-
-    /// Fill prepared batches with JSON-like text, which compresses, instead of random bytes
-    #[arg(long, requires = "prepared")]
-    json_records: bool,
-
-    /// Compress prepared batches: none, gzip, snappy, lz4 or zstd
-    ///
-    /// Readers do not decompress, so their bytes per second are compressed bytes.
-    #[arg(
-        long,
-        value_name = "CODEC",
-        default_value = "none",
-        requires = "prepared"
-    )]
-    compression: Compression,
-
-    /// Repeat the run N times, 1 to 100, and report median and range
-    #[arg(long, value_name = "N", default_value = "1")]
-    #[arg(value_parser = count_in::<usize>(1..=100))]
-    repeats: usize,
-
-    /// Exit with 4 if a run is invalid
-    #[arg(long, conflicts_with_all = ["sweep", "slo", "floor"])]
-    fail_if_invalid: bool,
-
-    /// Measure at increasing rates and find the knee, where rate / p99 is greatest
-    ///
-    /// The step is xFACTOR or +STEP. Stops after two consecutive runs miss their rate.
-    #[arg(long, value_name = "rate=FIRST..LAST:xFACTOR", value_parser = parse_ladder)]
-    #[arg(conflicts_with_all = ["rate", "closed", "repeats"])]
-    pub(super) sweep: Option<Ladder>,
-
-    /// Find the highest rate that meets a latency objective, such as p99=5ms
-    ///
-    /// Accepts p50, p90, p99, p99.9 and p99.99, and starts at --rate. Each run lasts until it has
-    /// enough samples; rates that need over a minute are skipped. With --subscribers, delivery must
-    /// meet the objective too.
-    #[arg(long, value_name = "PERCENTILE=DURATION", value_parser = parse_objective)]
-    #[arg(conflicts_with_all = ["sweep", "closed", "repeats"])]
-    slo: Option<Objective>,
-
-    /// Measure this machine's latency floor instead of a cluster
-    #[arg(long)]
-    #[arg(conflicts_with_all = ["rate", "arrivals", "seed", "closed", "payload", "duration", "warmup", "log", "repeats", "sweep", "slo", "producers", "readers", "hdr_log"])]
-    floor: bool,
-
-    /// Directory for --floor, on the disk to measure
-    #[arg(long, value_name = "DIR", default_value = ".", requires = "floor")]
-    dir: PathBuf,
-}
-
-#[derive(Debug, clap::Subcommand)]
-enum Subcommand {
-    Compare(compare::Args),
-    Failover(failover::Args),
-    Gossip(gossip::Args),
-    Levers(levers::Args),
-    Reads(reads::Args),
-    Report(report::Args),
-}
-
-impl Args {
-    /// Rejects flag combinations that clap cannot check.
-    fn check(&self) -> Result<(), Failure> {
-        let is_short = |size: &usize| *size < STAMP_SIZE;
-        if self.subscribers > 0 && self.payload.sizes(self.seed).iter().any(is_short) {
-            let cause =
-                format!("--subscribers cannot time records of less than {STAMP_SIZE} bytes");
-            return Err(
-                Failure::new(Exit::Usage, cause).fix("raise the smallest size in --payload")
-            );
-        }
-        let cause = match self.arrivals {
-            ArrivalPattern::Poisson if self.closed => {
-                "--arrivals poisson cannot be used with --closed"
-            }
-            ArrivalPattern::Bursts(size) if self.closed && size > self.concurrency as u64 => {
-                "the burst size exceeds --concurrency"
-            }
-            _ => return Ok(()),
-        };
-        let fix = "use --arrivals bursts:N with N up to --concurrency, or omit --closed";
-        Err(Failure::new(Exit::Usage, cause).fix(fix))
-    }
-
-    /// Whether the clients poll for replies. The generator then needs no more than its default.
-    fn polls(&self) -> bool {
-        self.spin == SpinMode::Always
-    }
-
-    /// A closed loop ignores `rate_per_s`.
-    pub(super) fn plan(&self, rate_per_s: u64, global: &Global) -> Plan {
-        let batch = self.prepared.unwrap_or(1);
-        Plan {
-            mode: match self.closed {
-                true => Mode::Closed {
-                    concurrency: self.concurrency.next_multiple_of(batch),
-                    burst_size: match self.arrivals {
-                        ArrivalPattern::Bursts(size) => size as usize,
-                        ArrivalPattern::Even | ArrivalPattern::Poisson => 1,
-                    },
-                },
-                false => Mode::Open {
-                    rate_per_s: rate_per_s.next_multiple_of(batch as u64),
-                    arrivals: match self.arrivals {
-                        ArrivalPattern::Even => Arrivals::Even,
-                        ArrivalPattern::Poisson => Arrivals::Poisson { seed: self.seed },
-                        ArrivalPattern::Bursts(size) => Arrivals::Bursts { size },
-                    },
-                },
-            },
-            payload: self.payload.clone(),
-            seed: self.seed,
-            warmup: self.warmup.min(DURATION_MAX),
-            duration: self.duration.min(DURATION_MAX),
-            drain: global.append_timeout() + GRACE,
-            log_count: self.log.len(),
-            producer_count: self.producers,
-            spin: if self.polls() {
-                <_>::default()
-            } else {
-                self.spin
-            },
-        }
-    }
-}
 
 pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure> {
     match args.subcommand.take() {
