@@ -119,7 +119,7 @@ impl RequestsState {
                 Settings::Unconfirmed => "read the catalog, which needs a quorum".into(),
                 Settings::Needs(revision) => format!("stored catalog revision {revision}"),
             };
-            format!("outdated settings: retention and compaction wait until this node has {step}; see its log")
+            format!("outdated settings: retention and compaction wait until this node has {step}")
         })
     }
 

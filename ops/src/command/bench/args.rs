@@ -3,12 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ringwood_bench::floor::{self};
 use ringwood_bench::kafka::Compression;
 use ringwood_bench::objective::Objective;
 use ringwood_bench::payload::Payload;
 use ringwood_bench::readers::ReadFrom;
-use ringwood_bench::report::Report;
 use ringwood_bench::schedule::{Arrivals, RATE_MAX};
 use ringwood_bench::stamp::STAMP_SIZE;
 use ringwood_bench::sweep::Ladder;
@@ -118,7 +116,7 @@ pub(crate) struct Args {
 
     /// Busy-poll for replies to cut latency: adaptive, never, or always (for up to 1 ms after each
     /// append; uses up to a full core)
-    #[arg(long, value_name = "WHEN", default_value = "adaptive", value_parser = super::serve::parse_spin)]
+    #[arg(long, value_name = "WHEN", default_value = "adaptive", value_parser = crate::command::serve::parse_spin)]
     #[arg(conflicts_with_all = ["kafka", "floor"])]
     pub(super) spin: SpinMode,
 
