@@ -144,11 +144,13 @@ fn one_replica_moves_and_status_says_why_it_is_not_rebuilt() {
     fleet.change("member add n2");
     fleet.fails(5, "log move a --from n1 --to n1", "of a already");
     fleet.fails(5, "log move a --from n1 --to n9", "n9 is not a member");
+    assert_eq!(fleet.json("log describe a")["pinned"], false);
     for _ in 0..2 {
         fleet.change("log move a --from n1 --to n2");
         let log = &fleet.json("log list")["logs"][0];
         assert!(log["replicas"][0] == "n2" && log["wanted_replicas"] == 3);
     }
+    assert!(fleet.run("log describe a").contains("\npinned: "));
     fleet.await_records("a", "kept\n");
     fleet.kill("n2");
     for (delay, wait) in [

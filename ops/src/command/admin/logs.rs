@@ -429,8 +429,9 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
             &size(node.and_then(|node| node.disk_available_bytes)),
         ]);
     }
+    let is_pinned = placed.is_some_and(|it| it.is_assigned);
     let text = format!(
-        "log: {name}\nsize: {}{}\nshard: {}\nretention: {}\n{}{}replicas: {}\nleader: {} in term {}\nfirst offset: {}\nend offset: {}\n{}\n{}",
+        "log: {name}\nsize: {}{}\nshard: {}\nretention: {}\n{}{}replicas: {}\n{}leader: {} in term {}\nfirst offset: {}\nend offset: {}\n{}\n{}",
         size(log.size_bytes),
         log.size_bytes.map_or("", |_| " on one replica"),
         log.shard,
@@ -441,6 +442,11 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
             show_size(it)
         )),
         placed.map_or("-".into(), replica_count),
+        if is_pinned {
+            "pinned: its nodes were chosen by hand, so balancing leaves it there\n"
+        } else {
+            ""
+        },
         log.leader.as_deref().unwrap_or("none"),
         number(log.term),
         number(log.first_offset),
@@ -455,6 +461,7 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
     document["wanted_replicas"] = json!(placed.and_then(|log| log.wanted_replicas));
     document["max_record_size_bytes"] = json!(placed.map(record_size_max));
     document["tiering"] = placed.map_or(Value::Null, tiering_json);
+    document["pinned"] = is_pinned.into();
     document["restoring"] = placed.is_some_and(|it| it.is_restoring).into();
     document["compaction"] = placed.map_or(Value::Null, compaction_json);
     let show = |it: &OpenTransaction| json!({ "producer": Wide(it.producer), "epoch": it.epoch, "first_offset": Wide(it.first_offset) });
