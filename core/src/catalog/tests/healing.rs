@@ -1,5 +1,7 @@
 //! Rebuilds and healing.
 
+use std::collections::BTreeSet;
+
 use super::placement::replicas;
 use super::*;
 
@@ -258,12 +260,27 @@ fn a_node_keeps_the_logs_whose_majorities_it_reaches() {
 
 #[test]
 fn a_full_disk_is_not_relieved_at_the_cost_of_a_rack() {
-    let mut it = Watched::new(Cluster::in_racks("abca"));
-    it.cluster.create_topic("t", 6, replicas(3));
-    it.cluster.set_sizes(100);
-    (1..=4).for_each(|id| it.cluster.set_free(id, if id == 3 { 400 } else { 9_000 }));
-    it.pass(60, &[]);
-    assert_eq!(it.cluster.state().rack_risks(), []);
+    // Five replicas in four racks still survive the loss of one rack, but no longer of two.
+    for (racks, count) in [("abca", 3), ("abcdea", 5)] {
+        let mut it = Watched::new(Cluster::in_racks(racks));
+        it.cluster.create_topic("t", 6, replicas(count));
+        it.cluster.set_sizes(100);
+        for id in 1..=racks.len() as u64 {
+            it.cluster.set_free(id, if id == 3 { 400 } else { 9_000 });
+        }
+        let rack_counts = |it: &Watched| {
+            let rack = |id: u64| racks.as_bytes()[id as usize - 1];
+            let of = |log| BTreeSet::from_iter(it.cluster.holders(log).into_iter().map(rack));
+            Vec::from_iter((1..=6).map(|log| of(log).len()))
+        };
+        let before = rack_counts(&it);
+        it.pass(60, &[]);
+        let after = rack_counts(&it);
+        assert!(
+            before.iter().zip(&after).all(|(old, new)| new >= old),
+            "{before:?} {after:?}"
+        );
+    }
 }
 
 #[test]
