@@ -35,6 +35,8 @@ pub struct Counters {
     /// The fetch sessions that consumers have asked for, and those of them for which it had no memory.
     pub wanted_sessions: AtomicU64,
     pub refused_sessions: AtomicU64,
+    /// Those that it has opened for consumers that use none.
+    pub implicit_sessions: AtomicU64,
     /// How often it has told a consumer where a restore or recovery has cut a partition.
     pub rewinds: AtomicU64,
     /// The committed offsets that it has moved back to such a cut, or refused in a transaction.

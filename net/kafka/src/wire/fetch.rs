@@ -5,9 +5,9 @@ use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::protocol::Encodable;
 
-use super::frame;
 use super::request::Header;
 use super::slices::Slices;
+use super::{Code, frame};
 
 /// From this version on, lengths are varints and structures end with tagged fields.
 const FLEXIBLE: i16 = 12;
@@ -19,23 +19,49 @@ const ENDPOINTS: i16 = 16;
 /// About the size of a partition without records.
 const PARTITION_SIZE: usize = 48;
 
+/// A partition without news. A `PartitionData` for each would cost more than the rest of a wide response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Quiet {
+    /// The position of its topic in the response, and that of the topic's `PartitionData` which follows it.
+    pub(crate) place: (usize, usize),
+    pub(crate) index: i32,
+    /// Its start, stable end and end. Without them, the consumer must ask again.
+    pub(crate) offsets: Option<[i64; 3]>,
+}
+
+impl Quiet {
+    fn fill(self, it: &mut PartitionData) {
+        [
+            it.log_start_offset,
+            it.last_stable_offset,
+            it.high_watermark,
+        ] = self.offsets.unwrap_or([-1; 3]);
+        it.error_code = self
+            .offsets
+            .map_or_else(|| Code::NotLeaderOrFollower.code(), |_| 0);
+        it.partition_index = self.index;
+    }
+}
+
 /// `records` has an element for each partition, in order. Of the tagged fields, it encodes the diverging
 /// epoch, the current leader and the endpoints.
 pub(crate) fn encode(
     header: &Header,
     response: &FetchResponse,
     records: Vec<Slices>,
+    mut quiet: &[Quiet],
 ) -> Option<Slices> {
     header.error.note(response);
     let (version, mut records) = (header.version, records.into_iter());
-    let mut out = Slices::from(frame(header, PARTITION_SIZE * records.len(), |_| Some(()))?);
+    let size = PARTITION_SIZE * (records.len() + quiet.len());
+    let (mut out, mut blank) = (Slices::from(frame(header, size, |_| Some(()))?), None);
     out.copied.put_i32(response.throttle_time_ms);
     if version >= 7 {
         out.copied.put_i16(response.error_code);
         out.copied.put_i32(response.session_id);
     }
     put_length(&mut out.copied, version, response.responses.len());
-    for topic in &response.responses {
+    for (topic_at, topic) in response.responses.iter().enumerate() {
         let (fields, name) = (&mut out.copied, topic.topic.as_bytes());
         match version {
             ..FLEXIBLE => fields.put_i16(name.len().try_into().ok()?),
@@ -46,9 +72,18 @@ pub(crate) fn encode(
             ..=FLEXIBLE => name,
             _ => topic.topic_id.as_bytes(),
         });
-        put_length(fields, version, topic.partitions.len());
-        for partition in &topic.partitions {
-            put_partition(&mut out, version, partition, records.next()?)?;
+        let quiet_count = quiet.partition_point(|it| it.place.0 <= topic_at);
+        put_length(fields, version, topic.partitions.len() + quiet_count);
+        for at in 0..=topic.partitions.len() {
+            let count = quiet.partition_point(|it| it.place <= (topic_at, at));
+            for it in quiet.split_off(..count)? {
+                let blank = blank.get_or_insert_with(PartitionData::default);
+                it.fill(blank);
+                put_partition(&mut out, version, blank, None)?;
+            }
+            if let Some(partition) = topic.partitions.get(at) {
+                put_partition(&mut out, version, partition, Some(records.next()?))?;
+            }
         }
         put_no_tags(&mut out.copied, version);
     }
@@ -74,7 +109,7 @@ fn put_partition(
     out: &mut Slices,
     version: i16,
     it: &PartitionData,
-    records: Slices,
+    records: Option<Slices>,
 ) -> Option<()> {
     let fields = &mut out.copied;
     fields.put_i32(it.partition_index);
@@ -92,8 +127,8 @@ fn put_partition(
     if version >= 11 {
         fields.put_i32(it.preferred_read_replica.0);
     }
-    put_length(fields, version, records.len());
-    if !records.is_empty() {
+    put_length(fields, version, records.as_ref().map_or(0, Slices::len));
+    if let Some(records) = records.filter(|it| !it.is_empty()) {
         out.append(records);
     }
     let (cut, leader) = (&it.diverging_epoch, &it.current_leader);
@@ -173,11 +208,25 @@ mod tests {
             let mut random = fastrand::Rng::with_seed(seed);
             let (mut all, mut large) = (Vec::new(), Vec::new());
             let mut response = FetchResponse::default().with_error_code(random.i16(..));
-            for _ in 0..random.u8(..3) {
+            let (mut listed, mut quiet) = (response.clone(), Vec::new());
+            for topic_at in 0..random.usize(..3) {
                 let mut topic = FetchableTopicResponse::default()
                     .with_topic(text(&"t".repeat(random.usize(..250))))
                     .with_topic_id(uuid::Uuid::from_u128(random.u128(..)));
-                for _ in 0..random.u8(..4) {
+                let mut with_news = topic.clone();
+                for _ in 0..random.u8(..6) {
+                    if random.bool() {
+                        let (index, end) = (random.i32(..), random.i64(..));
+                        let it = PartitionData::default().with_partition_index(index);
+                        let it = it.with_log_start_offset(1).with_last_stable_offset(2);
+                        topic.partitions.push(it.with_high_watermark(end));
+                        quiet.push(Quiet {
+                            place: (topic_at, with_news.partitions.len()),
+                            index,
+                            offsets: Some([1, 2, end]),
+                        });
+                        continue;
+                    }
                     let (mut records, mut expected) = (Slices::default(), Vec::new());
                     for _ in 0..random.u8(..5) {
                         let bytes = Bytes::from(vec![random.u8(..); random.usize(..6000)]);
@@ -204,14 +253,17 @@ mod tests {
                     if random.bool() && version >= FLEXIBLE {
                         it.current_leader.leader_epoch = random.i32(..);
                     }
+                    with_news.partitions.push(it.clone());
                     topic.partitions.push(it);
                     all.push(records);
                 }
                 response.responses.push(topic);
+                listed.responses.push(with_news);
             }
             if version >= ENDPOINTS {
                 let endpoint = NodeEndpoint::default().with_host(text(&"h".repeat(70)));
                 response.node_endpoints = vec![endpoint; random.usize(..3)];
+                listed.node_endpoints.clone_from(&response.node_endpoints);
             }
             let header = Header {
                 error: Default::default(),
@@ -220,7 +272,7 @@ mod tests {
                 correlation: random.i32(..),
                 client: String::new(),
             };
-            let frame = encode(&header, &response, all).unwrap();
+            let frame = encode(&header, &listed, all, &quiet).unwrap();
             let expected = crate::wire::encode(&header, response).unwrap();
             assert!(concat(&frame) == expected, "version {version}, seed {seed}");
             let written = frame.io_slices();

@@ -1,4 +1,4 @@
-//! Kafka consumers with `read_committed`: one that assigns itself partitions, and a member of a group
+//! Kafka consumers with `read_committed`: two that assign themselves partitions, and a member of a group
 //! that changes between the two group protocols.
 
 use std::time::{Duration, Instant};
@@ -12,8 +12,8 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
-    ConsumerGroupHeartbeatRequest, JoinGroupRequest, ListOffsetsRequest, OffsetCommitRequest,
-    SyncGroupRequest,
+    ConsumerGroupHeartbeatRequest, FetchResponse, JoinGroupRequest, ListOffsetsRequest,
+    OffsetCommitRequest, SyncGroupRequest,
 };
 use kafka_protocol::protocol::StrBytes;
 use ringwood_testing::kafka::{commits, fetch, text};
@@ -128,6 +128,54 @@ pub(super) fn consume(world: &World, mut rng: Rng) {
         let at = LOGS.iter().position(|it| *it == log).unwrap();
         step(at, pick(&mut rng, &[1, 1000, 100_000]), from == 0)
     });
+}
+
+/// Waits on all logs at once and has no fetch session, so the listener opens an implicit one.
+pub(super) fn consume_widely(world: &World, mut rng: Rng) {
+    let [mut broker, mut other] = [(); 2].map(|()| Connection::new(world, rng.usize(..3)));
+    let (mut positions, mut known_era) = ([0; LOGS.len()], Era::default());
+    let mut step = || {
+        world.persist("a wide fetch", |era| {
+            if std::mem::replace(&mut known_era, era) != era {
+                positions.fill(0);
+            }
+            let (mut request, began) = (fetch("", &[], 0), Instant::now());
+            request.topics = Vec::from_iter(LOGS.iter().zip(positions).map(|(log, from)| {
+                let (topic, partition) = partition_of(log);
+                let mut it = fetch(topic, &[from as i64], 1 << 20).topics.remove(0);
+                it.partitions[0].partition = partition;
+                it
+            }));
+            let request = request.with_isolation_level(1).with_max_wait_ms(100);
+            let error_code = |it: &FetchResponse| {
+                let mut codes = it.responses.iter().map(|it| it.partitions[0].error_code);
+                (codes.find(|it| *it != 0 && *it != Code::OffsetOutOfRange.code())).unwrap_or(0)
+            };
+            let topics = broker.call(12, &request, error_code)?.unwrap().responses;
+            assert_eq!(topics.len(), LOGS.len());
+            for ((log, from), topic) in LOGS.into_iter().zip(&mut positions).zip(&topics) {
+                let data = &topic.partitions[0];
+                assert_eq!((&**topic.topic, data.partition_index), partition_of(log));
+                *from = if data.error_code == 0 {
+                    assert!(
+                        data.high_watermark >= *from as i64,
+                        "{log}: the end is below {from}"
+                    );
+                    check_fetched(world, Reader::Wide, log, *from, data, began)
+                } else {
+                    advance(world, &mut other, log, *from, 1, Some(&mut -1))?.end
+                };
+            }
+            Ok(positions)
+        })
+    };
+    while world.reads() {
+        step();
+        std::thread::sleep(Duration::from_millis(30));
+    }
+    for (at, log) in LOGS.into_iter().enumerate() {
+        world.read_to_end(log, || step()[at]);
+    }
 }
 
 struct Member<'a> {

@@ -12,6 +12,8 @@ pub(super) enum Reader {
     Native,
     /// A Kafka consumer that assigns itself partitions.
     Consumer,
+    /// A Kafka consumer that follows all logs without a fetch session.
+    Wide,
     /// The member of a Kafka group.
     Member,
     /// The operator, in a cluster that is restored beside the running one.

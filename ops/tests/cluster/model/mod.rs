@@ -289,7 +289,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), Failure> {
         ),
         ("lease holders", native::hold_leases, mix.leases),
     ];
-    let readers: [(_, Actor, _); 4] = [
+    let readers: [(_, Actor, _); 5] = [
         ("native reader", native::read, true),
         (
             "other native reader",
@@ -298,6 +298,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), Failure> {
         ),
         ("Kafka consumer", consumers::consume, true),
         ("group member", consumers::consume_in_group, mix.groups),
+        ("wide Kafka consumer", consumers::consume_widely, true),
     ];
     let mut operator = Operator::new(world, &mut cluster, rng.fork());
     std::thread::scope(|scope| {

@@ -17,7 +17,6 @@ use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::FetchableTopicResponse;
 use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
-use ringwood_net::client::Page;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
@@ -32,6 +31,7 @@ use crate::cluster::tails::{Alarm, Offsets, Source};
 use crate::metrics::Counters;
 use crate::security::access::{Operation, User};
 use crate::topic::names::log_name;
+use crate::wire::fetch::Quiet;
 use crate::wire::request::{Fetch, Position};
 use crate::wire::slices::Slices;
 use crate::wire::{Code, batch, text};
@@ -50,6 +50,8 @@ const LAG_COUNT_MAX: usize = 4096;
 pub(crate) struct Fetched {
     pub(crate) response: FetchResponse,
     pub(crate) records: Vec<Slices>,
+    /// The further partitions that an implicit session lists.
+    pub(crate) quiet: Vec<Quiet>,
     /// It lacks `__consumer_offsets`, which comes last.
     sources: Vec<Source>,
     /// The alarm has ended its wait for more records.
@@ -216,6 +218,7 @@ impl<'a> Fetcher<'a> {
         Fetched {
             response,
             records,
+            quiet: Vec::new(),
             sources,
             is_interrupted,
         }
@@ -314,7 +317,8 @@ impl Response<'_> {
             let page = alarm.and_then(|alarm| alarm.take_page(source, it.next));
             if let Some(page) = page.filter(|_| !it.is_redirected()) {
                 self.choose_memory();
-                self.add_arrival(at, &page);
+                self.partitions[at].lag = Lag::AtEnd;
+                self.is_final |= self.add(at, &page);
                 continue;
             }
             match tails.offsets(source, it.next) {
@@ -368,18 +372,12 @@ impl Response<'_> {
                     watched.push(at);
                     self.partitions[at].lag = Lag::AtEnd;
                     match read {
-                        Some(read) => self.add_arrival(at, &read),
+                        Some(read) => self.is_final |= self.add(at, &read),
                         None => unread.push(at),
                     }
                 }
             }
         }
-    }
-
-    /// Adds what a poll has read.
-    fn add_arrival(&mut self, at: usize, page: &Page) {
-        self.partitions[at].lag = Lag::AtEnd;
-        self.is_final |= self.add(at, page);
     }
 
     /// Records behind an open transaction end no wait, but they raise the high watermark.

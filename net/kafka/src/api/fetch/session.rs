@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 use super::Fetched;
 use crate::cluster::tails::{Alarm, Source};
+use crate::wire::fetch::Quiet;
 use crate::wire::request::{ByPartition, Fetch, Position, TopicRef};
-use crate::wire::slices::Slices;
 use crate::wire::{Code, text};
 
 /// The longest time for which a parked partition's leader, rights, start and high watermark are not checked.
@@ -26,7 +26,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The memory of a partition, without its topic's name.
 const PARTITION_SIZE: usize = 160;
 
-type Key = (Rc<TopicRef>, i32);
+/// The index is first, because it is quicker to compare.
+type Key = (i32, Rc<TopicRef>);
 
 /// The start, stable end and end that the consumer has been told.
 pub(crate) type Told = Option<[i64; 3]>;
@@ -97,9 +98,9 @@ impl Session {
     pub(crate) fn compare(&mut self, request: &Fetch) -> Option<Vec<Told>> {
         let (mut told, first_rank) = (Vec::with_capacity(self.partitions.len()), self.next_rank);
         for (topic, positions) in &request.topics {
-            let mut key = (Rc::new(topic.clone()), 0);
+            let mut key = (0, Rc::new(topic.clone()));
             for &(index, position) in positions {
-                key.1 = index;
+                key.0 = index;
                 let cached = self.partitions.get_mut(&key);
                 let cached = cached.filter(|it| it.rank <= first_rank)?;
                 self.next_rank += 1;
@@ -129,7 +130,7 @@ impl Session {
         for (topic, positions) in &request.topics {
             let topic = Rc::new(topic.clone());
             for &(index, position) in positions {
-                let key = (Rc::clone(&topic), index);
+                let key = (index, Rc::clone(&topic));
                 let cached = self.partitions.entry(key.clone()).or_insert_with(|| {
                     self.memory_size += memory_size(&topic);
                     self.next_rank += 1;
@@ -145,7 +146,7 @@ impl Session {
         }
         for (topic, indexes) in &request.forgotten {
             let topic = Rc::new(topic.clone());
-            for key in indexes.iter().map(|index| (Rc::clone(&topic), *index)) {
+            for key in indexes.iter().map(|index| (*index, Rc::clone(&topic))) {
                 self.active.remove(&key);
                 if self.partitions.remove(&key).is_some() {
                     self.memory_size -= memory_size(&topic);
@@ -175,9 +176,9 @@ impl Session {
         }
         let mut due = Vec::from_iter(self.active.iter().map(|it| (it, &self.partitions[it])));
         due.sort_unstable_by_key(|(_, cached)| cached.rank);
-        let topics = due.chunk_by(|a, b| a.0.0 == b.0.0).map(|run| {
-            let positions = run.iter().map(|(key, cached)| (key.1, cached.position));
-            (TopicRef::clone(&run[0].0.0), positions.collect())
+        let topics = due.chunk_by(|a, b| a.0.1 == b.0.1).map(|run| {
+            let positions = run.iter().map(|(key, cached)| (key.0, cached.position));
+            (TopicRef::clone(&run[0].0.1), positions.collect())
         });
         topics.collect()
     }
@@ -196,7 +197,7 @@ impl Session {
             let name = Rc::new(name_of(topic, self.has_topic_ids));
             topic.partitions.retain(|data| {
                 let (records, source) = (all_records.next().unwrap_or_default(), sources.next());
-                let key = (Rc::clone(&name), data.partition_index);
+                let key = (data.partition_index, Rc::clone(&name));
                 let cached = self.partitions.get_mut(&key).expect("it was due");
                 let told = std::mem::replace(&mut cached.told, offsets_of(data));
                 let has_news = !records.is_empty() || told.is_none() || told != cached.told;
@@ -229,34 +230,24 @@ pub(crate) fn complete(fetched: &mut Fetched, request: &Fetch, told: Vec<Told>) 
         let partitions = topic.partitions.into_iter().zip(&mut all_records);
         news.extend(partitions.map(|it| (it.0.partition_index, it)));
     }
-    fetched.records.reserve(told.len());
+    fetched.quiet.reserve(told.len());
     let mut told = told.into_iter();
-    for (topic, positions) in &request.topics {
+    for (topic_at, (topic, positions)) in request.topics.iter().enumerate() {
         let (mut news, (name, id)) = (news.get_mut(topic), topic.fields());
         let mut response = FetchableTopicResponse::default();
         (response.topic, response.topic_id) = (text(name), id);
-        response.partitions.reserve(positions.len());
         for (&(index, _), told) in positions.iter().zip(&mut told) {
-            let (it, records) = news
-                .as_mut()
-                .and_then(|it| it.remove(&index))
-                .unwrap_or_else(|| {
-                    let mut it = PartitionData::default();
-                    match told {
-                        Some(told) => {
-                            [
-                                it.log_start_offset,
-                                it.last_stable_offset,
-                                it.high_watermark,
-                            ] = told
-                        }
-                        None => it.error_code = Code::NotLeaderOrFollower.code(),
-                    }
-                    it.partition_index = index;
-                    (it, Slices::default())
-                });
-            response.partitions.push(it);
-            fetched.records.push(records);
+            match news.as_mut().and_then(|it| it.remove(&index)) {
+                Some((it, records)) => {
+                    response.partitions.push(it);
+                    fetched.records.push(records);
+                }
+                None => fetched.quiet.push(Quiet {
+                    place: (topic_at, response.partitions.len()),
+                    index,
+                    offsets: told,
+                }),
+            }
         }
         fetched.response.responses.push(response);
     }

@@ -23,7 +23,7 @@ const RESTART_COUNT_MAX: usize = 4;
 /// The id of an implicit session, which is also what a response without a session has.
 const IMPLICIT: i32 = 0;
 /// With fewer partitions, an implicit session would cost more than it saves.
-const IMPLICIT_PARTITION_COUNT_MIN: usize = 8;
+const IMPLICIT_PARTITION_COUNT_MIN: usize = 6;
 /// The longest wait while others need the memory of the request. It is the default of Kafka's consumer.
 const SHORT_WAIT: Duration = Duration::from_millis(500);
 
@@ -138,6 +138,7 @@ impl<'a> Consumer<'a> {
             .compare(request)
             .filter(|_| pool.is_half_free(&user.owner))?;
         self.session = Some((session, charge));
+        (self.broker.counters.implicit_sessions).fetch_add(1, Ordering::Relaxed);
         Some(told)
     }
 

@@ -384,6 +384,7 @@ impl Scrape {
             ("refused", kafka.refused_heartbeats.load(Ordering::Relaxed)),
         ])?;
         out.counter("kafka_fetch_sessions", "Fetch sessions that consumers have asked for.", kafka.wanted_sessions.load(Ordering::Relaxed))?;
+        out.counter("kafka_implicit_fetch_sessions", "Fetch sessions that were opened for consumers that use none.", kafka.implicit_sessions.load(Ordering::Relaxed))?;
         out.counter("kafka_refused_fetch_sessions", "Fetch sessions that were refused for lack of memory.", kafka.refused_sessions.load(Ordering::Relaxed))?;
         out.counter("kafka_outdated_commits", "Offsets that were committed for records that a deletion, restore or recovery has taken away.", kafka.outdated_commits.load(Ordering::Relaxed))?;
         let count = kafka.rewinds.load(Ordering::Relaxed);
@@ -434,7 +435,7 @@ mod tests {
                 revision: 1,
                 level: ringwood_core::topology::Level::LATEST,
                 identity: 1,
-                access_revision: 0,
+                restriction_revision: 0,
                 shard_count: 16,
                 move_rate_limit: None,
                 archive: Some(<_>::default()),

@@ -246,11 +246,14 @@ fn an_implicit_session_needs_the_same_partitions_and_lists_them_all() {
     fetched.response.responses = vec![topic.with_partitions(vec![news.with_high_watermark(1)])];
     fetched.records = vec![vec![0].into()];
     complete(&mut fetched, &request, told);
-    let listed = (fetched.response.responses.iter()).flat_map(|it| &it.partitions);
-    let listed = listed.zip(&fetched.records);
-    let listed = listed.map(|(it, records)| (it.partition_index, it.high_watermark, records.len()));
-    let expected = (0..COUNT as i32)
-        .rev()
-        .map(|at| (at, (at == 5).into(), (at == 5).into()));
-    assert_eq!(Vec::from_iter(listed), Vec::from_iter(expected));
+    // The request names the topic again for each partition.
+    let (topics, place) = (&fetched.response.responses, |at: usize| COUNT - 1 - at);
+    assert_eq!((topics.len(), fetched.records.len()), (COUNT, 1));
+    assert_eq!(topics[place(5)].partitions[0].high_watermark, 1);
+    let quiet = (0..COUNT).rev().filter(|at| *at != 5).map(|at| Quiet {
+        place: (place(at), 0),
+        index: at as i32,
+        offsets: Some([-1, -1, 0]),
+    });
+    assert_eq!(fetched.quiet, Vec::from_iter(quiet));
 }
