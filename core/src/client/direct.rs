@@ -34,6 +34,8 @@ pub struct Options {
     pub conditions: Conditions,
     /// Ignored for an append under the client's own producer.
     pub sequencing: Sequencing,
+    /// It is added to the client's append timeout. Appends end in order, so a later one may wait as long.
+    pub extra_time: Nanos,
 }
 
 #[derive(Debug, Default)]
@@ -208,14 +210,14 @@ impl Direct {
         while self.list.pop_front_if(|it| it.resolved).is_some() {}
     }
 
-    /// Ends requests from the oldest on, given the time when each was submitted.
+    /// Ends requests from the oldest on, given the time from which the timeout of each counts.
     pub(super) fn fail_while(
         &mut self,
         is_over: impl Fn(Nanos) -> bool,
         error: AppendError,
         effects: &mut Effects,
     ) {
-        while let Some(mut sealed) = self.list.pop_front_if(|it| is_over(it.since)) {
+        while let Some(mut sealed) = self.list.pop_front_if(|it| is_over(it.timed_from)) {
             sealed.refuse(error, effects);
             self.pop_resolved();
         }
@@ -227,7 +229,7 @@ impl Direct {
     }
 
     pub(super) fn next_timer(&self, now: Nanos, timeout: Nanos) -> Option<Nanos> {
-        let expiry = self.list.front()?.since.after(timeout);
+        let expiry = self.list.front()?.timed_from.after(timeout);
         Some(if self.resend_at > now {
             expiry.min(self.resend_at)
         } else {

@@ -476,6 +476,7 @@ impl Client {
         let Options {
             mut conditions,
             sequencing,
+            extra_time,
         } = options;
         conditions.is_large = records.is_large();
         let waiting = Waiting {
@@ -484,6 +485,7 @@ impl Client {
             until,
             records,
             conditions,
+            extra_time,
         };
         let stops_on_failure = self.stops_on_failure;
         let log = self.log(group);

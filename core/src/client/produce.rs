@@ -261,7 +261,10 @@ impl Producer {
             return false;
         }
         let Some(&Waiting {
-            since, conditions, ..
+            since,
+            conditions,
+            extra_time,
+            ..
         }) = self.queue.front()
         else {
             return false;
@@ -274,7 +277,7 @@ impl Producer {
             let fits = size + records.size() <= SEALED_SIZE_SOFT_MAX
                 && count + records.record_count() as usize <= APPEND_RECORD_COUNT_MAX
                 && waiting.since.since(since) <= AGE_SPREAD_MAX
-                && waiting.conditions == conditions
+                && (waiting.conditions, waiting.extra_time) == (conditions, extra_time)
                 && conditions.is_mergeable();
             if !parts.is_empty() && !fits {
                 break;
@@ -316,8 +319,8 @@ impl Producer {
 
     /// When the oldest append times out.
     pub(super) fn expires_at(&self, timeout: Nanos) -> Option<Nanos> {
-        let oldest = self.window.front().map(|sealed| sealed.since);
-        let oldest = oldest.or_else(|| self.queue.front().map(|waiting| waiting.since));
+        let oldest = self.window.front().map(|sealed| sealed.timed_from);
+        let oldest = oldest.or_else(|| self.queue.front().map(Waiting::timed_from));
         oldest.map(|since| since.after(timeout))
     }
 

@@ -82,6 +82,7 @@ impl Receipt {
                 ..Conditions::NONE
             },
             sequencing: self.first,
+            ..Options::default()
         }
     }
 

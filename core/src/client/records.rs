@@ -264,6 +264,14 @@ pub(super) struct Waiting {
     pub(super) until: Nanos,
     pub(super) records: Records,
     pub(super) conditions: Conditions,
+    pub(super) extra_time: Nanos,
+}
+
+impl Waiting {
+    /// The time from which its timeout counts.
+    pub(super) fn timed_from(&self) -> Nanos {
+        self.since.after(self.extra_time)
+    }
 }
 
 #[cfg(test)]

@@ -48,6 +48,7 @@ pub(super) struct Sealed {
     pub(super) offset_min: u64,
     /// When the oldest record was submitted.
     pub(super) since: Nanos,
+    pub(super) timed_from: Nanos,
     /// The outstanding attempt. Earlier ones were answered or abandoned.
     pub(super) current: Option<Attempt>,
     pub(super) was_sent: bool,
@@ -90,6 +91,7 @@ impl Sealed {
             },
             offset_min,
             since: parts[0].since,
+            timed_from: parts[0].timed_from(),
             parts,
             current: None,
             was_sent: false,

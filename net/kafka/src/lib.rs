@@ -66,7 +66,7 @@ const CONNECTION_COUNT_MAX: usize = 16_384;
 const QUEUE_SIZE: usize = 256 << 20;
 /// Without a catalog quorum, the last known state is used after this time.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(1);
-/// Below the 30 s after which Kafka clients give up on a request.
+/// The least time for an append. A Produce request can ask for more.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(25);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 

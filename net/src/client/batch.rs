@@ -3,10 +3,12 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use ringwood_core::client::{Options, Sequencing};
 use ringwood_core::frame::v2::append::Operation;
+use ringwood_core::id::Nanos;
 
 use super::queue::{Content, LogQueue};
 use super::{AppendError, Client, Message, Outcome, Pending};
@@ -47,6 +49,13 @@ impl Batch {
     #[doc(hidden)]
     pub fn large(mut self, is_large: bool) -> Self {
         self.options.conditions.is_large = is_large;
+        self
+    }
+
+    /// Lengthens the client's append timeout for this batch.
+    #[doc(hidden)]
+    pub fn with_extra_time(mut self, time: Duration) -> Self {
+        self.options.extra_time = Nanos(time.as_nanos() as u64);
         self
     }
 

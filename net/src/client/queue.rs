@@ -143,6 +143,7 @@ impl LogQueue {
                         has_attributes: last.options.conditions.has_attributes,
                         ..options.conditions
                     }
+                && last.options.extra_time == options.extra_time
                 && last.builder.size() + size <= SEALED_SIZE_SOFT_MAX
                 && last.count as usize + count <= APPEND_RECORD_COUNT_MAX
                 && now.since(last.since) <= AGE_SPREAD_MAX

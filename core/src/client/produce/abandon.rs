@@ -99,10 +99,10 @@ impl Producer {
     /// Ends the appends that have waited for longer than `timeout`.
     pub(in crate::client) fn expire(&mut self, now: Nanos, timeout: Nanos, effects: &mut Effects) {
         let expired = |since: Nanos| since.after(timeout) <= now;
-        if self.window.front().is_some_and(|s| expired(s.since)) {
+        if self.window.front().is_some_and(|s| expired(s.timed_from)) {
             self.restart(effects);
         }
-        while self.queue.front().is_some_and(|w| expired(w.since)) {
+        while self.queue.front().is_some_and(|w| expired(w.timed_from())) {
             if let Some(waiting) = self.queue.pop_front() {
                 effects.push(Effect::Appended {
                     token: waiting.token,

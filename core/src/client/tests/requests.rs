@@ -405,6 +405,32 @@ fn a_leader_that_commits_slowly_keeps_its_connection() {
 }
 
 #[test]
+fn extra_time_lengthens_the_timeout_of_one_append() {
+    use crate::frame::v2::append::Operation;
+    for operation in [Operation::Append, Operation::Sequenced] {
+        let mut harness = Harness::new(config(ms(1_000), 1));
+        for (token, extra_time) in [(1, ms(0)), (2, ms(2_000))] {
+            let mut options = Options {
+                extra_time,
+                ..Options::default()
+            };
+            options.conditions.operation = operation;
+            let (now, records) = (harness.now, Records::one(Bytes::new()).unwrap());
+            let effects = &mut harness.effects;
+            (harness.client).submit(now, GROUP, (token, now, now), records, options, effects);
+        }
+        for (span, ended) in [
+            (1_100, [true, false]),
+            (1_800, [true, false]),
+            (200, [true; 2]),
+        ] {
+            harness.pass(ms(span));
+            assert_eq!([1, 2].map(|it| harness.outcome_of(it).is_some()), ended);
+        }
+    }
+}
+
+#[test]
 fn stopping_ends_all_pending_requests() {
     let (mut harness, a) = Harness::led();
     harness.append(1);

@@ -22,9 +22,8 @@ pub(super) type Starts = BTreeMap<GroupId, (Option<u64>, Instant)>;
 
 impl Cluster {
     /// The start offset for a Produce response, from a cache. `end` is a recent end of the log.
-    pub(crate) async fn start_offset(&self, log: &str, end: u64) -> Option<u64> {
-        let partition = Partition::find(&self.client, log).ok()?;
-        let group = partition.id;
+    pub(crate) async fn start_offset(&self, log: &str, group: GroupId, end: u64) -> Option<u64> {
+        let partition = Partition::new(&self.client, log, group);
         let cached = lock(&self.shared.starts).get(&group).copied();
         if let Some((start, _)) = cached.filter(|(_, at)| at.elapsed() < START_CACHE_TIME) {
             return start;

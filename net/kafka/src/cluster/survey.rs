@@ -110,6 +110,7 @@ pub(crate) struct Status {
     hidden: BTreeMap<NodeId, (Instant, Duration)>,
     /// This node cannot speak for the cluster.
     pub(crate) is_minority: bool,
+    has_leaderless_log: bool,
     pub(crate) logs: BTreeMap<GroupId, LogStatus>,
 }
 
@@ -410,6 +411,7 @@ impl Cluster {
             let began_at = Instant::now();
             let (found, mut status) = (self.client.cluster_status().await, Status::default());
             status.logs = found.logs.into_values().map(|it| (it.id, it)).collect();
+            status.has_leaderless_log = status.logs.values().any(|it| it.leader.is_none());
             status.health = found.health;
             for &node in status.health.down.intersection(&status.health.gossiping) {
                 if previous.as_ref().is_none_or(|old| !is_up(old, node)) {
@@ -458,6 +460,11 @@ impl Cluster {
 
     /// Whether a recent survey found no way to a leader of the log. If so, another one is started.
     pub(crate) fn is_leaderless(&self, log: &str) -> bool {
+        let latest = self.survey.status.latest.borrow();
+        if !(latest.as_ref()).is_some_and(|it| it.value.has_leaderless_log) {
+            return false;
+        }
+        drop(latest);
         // A survey that this node did not answer itself says nothing about the others.
         let status = self
             .survey

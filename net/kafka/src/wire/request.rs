@@ -110,6 +110,7 @@ pub(crate) enum Request {
 pub(crate) struct Produce {
     pub(crate) transactional_id: Option<String>,
     pub(crate) acks: i16,
+    pub(crate) timeout: Duration,
     pub(crate) allows_zstd: bool,
     /// Its producer does not add the partitions to the transaction itself.
     pub(crate) adds_partitions: bool,
@@ -314,11 +315,12 @@ pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
         ApiKey::Produce => {
             // A real partition has a batch, which is far larger than its decoded element.
             r.limit_elements(64 + r.bytes.len() / 32);
-            let (transactional_id, acks, _timeout) = (r.nullable_string()?, r.i16()?, r.i32()?);
+            let (transactional_id, acks, timeout) = (r.nullable_string()?, r.i16()?, r.i32()?);
             let topics = by_topic(r, |r| topic(r, 13), Reader::bytes)?;
             Request::Produce(Produce {
                 transactional_id,
                 acks,
+                timeout: Duration::from_millis(timeout.max(0) as u64),
                 allows_zstd: r.version >= 7,
                 adds_partitions: r.version >= 12,
                 follows_leaders: r.version >= 10 && acks != 0,

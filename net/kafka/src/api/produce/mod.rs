@@ -12,15 +12,17 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::FutureExt;
+use futures_util::future::{Either, join_all};
 use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
+use ringwood_core::id::GroupId;
 use ringwood_core::log::block::batch::{self as kafka, TRANSACTIONAL};
 use ringwood_core::topology::Level;
-use ringwood_net::client::AppendError;
+use ringwood_net::client::{AppendError, Committed, PendingBatch};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use self::check::check;
 use self::gaps::Gaps;
@@ -34,6 +36,9 @@ use crate::topic::names::log_name;
 use crate::topic::settings::Rules;
 use crate::wire::request::{ByPartition, Produce, TopicRef};
 use crate::wire::{Code, Error, batch, code_of, status, text};
+
+/// The most that a request can ask for, because its batches hold memory until then.
+const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 
 /// The state of one connection.
 pub(crate) struct Producer<'a> {
@@ -50,17 +55,24 @@ pub(crate) struct Producer<'a> {
     allows_zstd: bool,
     /// Its reply can name another leader.
     follows_leaders: bool,
+    /// How long each of its batches may wait for its admission, and then for its commit.
+    timeout: Duration,
+    /// The connection's allowance covers it until its reply.
+    is_covered: bool,
     streams: BTreeMap<StreamId, Rc<Stream>>,
 }
 
 /// A batch that is on its way.
 struct InFlight {
     log: String,
+    group: GroupId,
     /// For an idempotent producer: its stream, and the batch's sequence.
     sequenced: Option<(Rc<Stream>, u64)>,
     count: u64,
     append_time: Option<i64>,
-    offset: JoinHandle<Result<u64, AppendError>>,
+    /// It belongs to a transaction whose sequences start at 0.
+    must_start_at_0: bool,
+    commit: Either<PendingBatch, JoinHandle<Result<Committed, AppendError>>>,
 }
 
 /// A request whose batches are on their way.
@@ -82,6 +94,8 @@ impl<'a> Producer<'a> {
             added: Ok(()),
             allows_zstd: false,
             follows_leaders: false,
+            timeout: APPEND_TIMEOUT,
+            is_covered: false,
             streams: BTreeMap::new(),
         }
     }
@@ -97,8 +111,10 @@ impl<'a> Producer<'a> {
         user: &User,
         request: Produce,
         added: Result<(), Code>,
+        is_covered: bool,
     ) -> Submitted {
-        self.added = added;
+        (self.added, self.is_covered) = (added, is_covered);
+        self.timeout = request.timeout.clamp(APPEND_TIMEOUT, TIMEOUT_MAX);
         self.renews_epochs = request.adds_partitions && cluster.topology().level >= Level::V3;
         self.owner.clone_from(&user.owner);
         self.allows_zstd = request.allows_zstd;
@@ -140,7 +156,7 @@ impl<'a> Producer<'a> {
                         self.submit_batch(
                             cluster,
                             to,
-                            (&log, rules),
+                            (log, rules),
                             may_write,
                             records.clone(),
                             window,
@@ -172,12 +188,12 @@ impl<'a> Producer<'a> {
         &mut self,
         cluster: &Cluster,
         to: Destination,
-        (log, rules): (&str, &Rules),
+        (log, rules): (String, &Rules),
         may_write: impl Fn() -> Result<(), Code>,
         records: Bytes,
         window: &mut Vec<OwnedSemaphorePermit>,
     ) -> Result<InFlight, Error> {
-        let partition = Partition::find(cluster.client(), log).map_err(code_of)?;
+        let partition = Partition::find(cluster.client(), &log).map_err(code_of)?;
         let group = partition.id;
         let (size, batch) = (records.len(), batch::check(records, self.allows_zstd)?);
         let is_transactional = batch.attributes() & TRANSACTIONAL != 0;
@@ -189,7 +205,7 @@ impl<'a> Producer<'a> {
             .map(|it| (self.stream(to, it.id, it.epoch), it));
         let (owner, pool) = (Owner::Log(group), &self.budget.appends);
         // Everything that can wait comes before the records are decompressed.
-        let admit = timeout(APPEND_TIMEOUT, async {
+        let admit = async {
             if is_transactional {
                 self.added?;
             }
@@ -212,15 +228,18 @@ impl<'a> Producer<'a> {
             // The grant may have been revoked during the wait.
             may_write()?;
             Ok(position)
-        });
-        let admitted = cluster.unless_leaderless(log, pin!(admit)).await;
-        let admitted = match admitted {
-            Some(Ok(admitted)) if !cluster.is_leaderless(log) => admitted,
-            Some(Err(_)) => Err(Code::RequestTimedOut.into()),
-            _ => Err(Error::new(
-                Code::NotLeaderOrFollower,
-                "this broker reaches no leader of the partition",
-            )),
+        };
+        let admitted = {
+            let admit = pin!(admit);
+            tokio::select! {
+                biased;
+                admitted = cluster.unless_leaderless(&log, admit) => match admitted {
+                    Some(admitted) if !cluster.is_leaderless(&log) => admitted,
+                    _ => Err(Error::new(Code::NotLeaderOrFollower, "this broker reaches no leader of the partition")),
+                },
+                // Most batches are admitted at once, and then need no timer.
+                () = async { sleep(self.timeout).await } => Err(Code::RequestTimedOut.into()),
+            }
         };
         if let (Err(_), Some((stream, producer))) = (&admitted, &stream) {
             stream.on_refusal(*producer);
@@ -231,7 +250,8 @@ impl<'a> Producer<'a> {
         let now = SystemTime::UNIX_EPOCH
             .elapsed()
             .map_or(0, |it| it.as_millis() as i64);
-        let mut charge = pool.charge(&owner, size);
+        let covered_size = if self.is_covered { size } else { 0 };
+        let mut charge = pool.charge(&owner, size - covered_size);
         let (mut append, size) = check(
             self.budget,
             cluster.topology().level,
@@ -241,7 +261,8 @@ impl<'a> Producer<'a> {
             &mut charge,
         )
         .await?;
-        charge.set(size);
+        charge.set(size.saturating_sub(covered_size));
+        append = append.with_extra_time(self.timeout - APPEND_TIMEOUT);
         let must_start_at_0 = is_transactional && self.renews_epochs;
         if let Some((producer, position)) = batch.producer().zip(position) {
             append = append.sequenced(producer.id, producer.epoch, position.sequence);
@@ -255,25 +276,21 @@ impl<'a> Producer<'a> {
             }
         }
         let pending = partition.append(append).await;
-        // A task of its own frees the memory at the commit, also if the client reads no replies.
-        let offset = spawn_local(async move {
-            let _charge = charge;
-            match pending.await {
-                // Its earlier batches are lost, as with a deleted topic, so a retry could never succeed.
-                Err(AppendError::UnknownProducer) if must_start_at_0 => {
-                    Err(AppendError::SequenceGap { expected: 0 })
-                }
-                result => Ok(result?.offset),
-            }
-        });
+        let commit = match size <= covered_size {
+            true => Either::Left(pending),
+            // A task of its own frees the memory at the commit, also if the client reads no replies.
+            false => Either::Right(spawn_local(pending.inspect(move |_| drop(charge)))),
+        };
         Ok(InFlight {
-            log: log.into(),
+            log,
+            group,
             sequenced: stream
                 .zip(position)
                 .map(|((stream, _), it)| (stream, it.sequence)),
             count: batch.count().into(),
             append_time: rules.has_append_times.then_some(now),
-            offset,
+            must_start_at_0,
+            commit,
         })
     }
 
@@ -308,8 +325,16 @@ impl InFlight {
         cluster: &Cluster,
         gaps: &Gaps,
     ) -> Result<PartitionProduceResponse, Error> {
-        let result = match cluster.unless_leaderless(&self.log, self.offset).await {
-            Some(Ok(result)) => result.map_err(error_of),
+        let commit = match self.commit {
+            Either::Left(pending) => pending.map(Ok).left_future(),
+            Either::Right(task) => task.right_future(),
+        };
+        let result = match cluster.unless_leaderless(&self.log, commit).await {
+            // Its earlier batches are lost, as with a deleted topic, so a retry could never succeed.
+            Some(Ok(Err(AppendError::UnknownProducer))) if self.must_start_at_0 => {
+                Err(error_of(AppendError::SequenceGap { expected: 0 }))
+            }
+            Some(Ok(result)) => result.map(|it| it.offset).map_err(error_of),
             _ => Err(Error::new(
                 Code::NotEnoughReplicasAfterAppend,
                 "the partition has lost its quorum; the batch may still be stored",
@@ -328,7 +353,9 @@ impl InFlight {
                 return Err(stream.settle(*sequence, error, may_close, is_restored));
             }
         };
-        let start = cluster.start_offset(&self.log, offset + self.count).await;
+        let start = cluster
+            .start_offset(&self.log, self.group, offset + self.count)
+            .await;
         let mut it = PartitionProduceResponse::default();
         it.base_offset = offset.cast_signed();
         it.log_append_time_ms = self.append_time.unwrap_or(-1);

@@ -302,8 +302,10 @@ impl Connection<'_> {
                                 Some(_) => Box::pin(enlisted.add(broker, user, &request)).await,
                                 None => Ok(()),
                             };
-                            let submitted =
-                                producer.submit(&broker.cluster, user, request, added).await;
+                            let (cluster, is_covered) = (&broker.cluster, memory.0.is_some());
+                            let submitted = producer
+                                .submit(cluster, user, request, added, is_covered)
+                                .await;
                             memory.1.set(elements);
                             Work::Produce(submitted)
                         }
@@ -540,6 +542,7 @@ impl Connection<'_> {
         let Fetched {
             mut response,
             records: slices,
+            quiet,
             ..
         } = consumer.fetch(user, request, is_over_quota, charge).await;
         if let Some(mut metered) = metered {
@@ -551,7 +554,7 @@ impl Connection<'_> {
         }
         (response.node_endpoints)
             .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
-        wire::fetch::encode(header, &response, slices)
+        wire::fetch::encode(header, &response, slices, &quiet)
     }
 
     /// Replaces a broker's default address in a hint with that of this port. False if it has none.
