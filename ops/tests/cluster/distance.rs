@@ -113,11 +113,13 @@ const COMMANDS: &str = "\
     user grant alice read --logs a; user password alice --generate; user list; user revoke alice read --logs a -y; user delete alice -y; \
     backup create backups; backup restore-log backups a --as copy -y; topic delete t -y; scrub; bug-report report; \
     bench --log a --rate 50 --duration 2s --subscribers 1; bench --kafka BROKER --log l-0 --rate 50 --duration 2s; \
-    check perf --log a --rate 50; cert issue --user bob; cert revoke certs/bob.crt -y; cert list; \
-    log create m --replicas 1 -y; append m; init; member replace n3 n4 --dry-run; member add n4 -y; \
-    op watch --timeout 20s &; op cancel -y --wait; member set-address n4 ADDRESS -y; \
+    check perf --log a; cert issue --user bob; cert revoke certs/bob.crt -y; cert list; \
+    log create m --replicas 1 -y; append m --count 300 --size 100000; \
+    init; member replace n3 n4 --dry-run; member add n4 -y --wait; member set-address n4 ADDRESS -y; \
+    cluster set --move-rate-limit 64KiB/s -y; log move m --from HOLDER --to n4 -y; op watch --timeout 20s &; \
+    op cancel -y --wait; cluster set --move-rate-limit off -y; \
     log move m --from HOLDER --to n4 -y --wait; log alter m --replicas 3 -y; op watch; \
-    member rebuild n4 -y --wait; member remove n4 -y --wait; read m";
+    member rebuild n4 -y --wait; member remove n4 -y --wait; read m --count 1";
 
 #[test]
 fn the_campaign_of_distance_has_every_command() {
