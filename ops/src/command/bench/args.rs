@@ -1,5 +1,6 @@
 //! The flags of `bench`, their checks, and the load that they describe.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -261,6 +262,12 @@ impl Args {
             return Err(
                 Failure::new(Exit::Usage, cause).fix("raise the smallest size in --payload")
             );
+        }
+        let mut seen = BTreeSet::new();
+        if let Some(log) = (self.log.iter()).find(|it| self.subscribers > 0 && !seen.insert(*it)) {
+            let cause =
+                format!("--log names {log} twice, so --subscribers would miscount its records");
+            return Err(Failure::new(Exit::Usage, cause).fix("name each log once"));
         }
         let cause = match self.arrivals {
             ArrivalPattern::Poisson if self.closed => {
