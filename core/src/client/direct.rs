@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use super::produce::{Advice, RETRY_AFTER_MAX, RETRY_AFTER_MIN};
-use super::records::Waiting;
+use super::records::{Expiry, Waiting};
 use super::rpc::{Purpose, Rpc};
 use super::sealed::{AppendResult, Reply, Sealed};
 use super::{AppendError, Effects, Outcome};
@@ -210,26 +210,30 @@ impl Direct {
         while self.list.pop_front_if(|it| it.resolved).is_some() {}
     }
 
-    /// Ends requests from the oldest on, given the time from which the timeout of each counts.
+    /// Ends requests from the oldest on.
     pub(super) fn fail_while(
         &mut self,
-        is_over: impl Fn(Nanos) -> bool,
+        is_over: impl Fn(&Sealed) -> bool,
         error: AppendError,
         effects: &mut Effects,
     ) {
-        while let Some(mut sealed) = self.list.pop_front_if(|it| is_over(it.timed_from)) {
+        while let Some(mut sealed) = self.list.pop_front_if(|it| is_over(it)) {
             sealed.refuse(error, effects);
             self.pop_resolved();
         }
     }
 
-    pub(super) fn expire(&mut self, now: Nanos, timeout: Nanos, effects: &mut Effects) {
+    pub(super) fn expire(&mut self, now: Nanos, expiry: Expiry, effects: &mut Effects) {
         let error = AppendError::NotCommitted(self.last_reason.unwrap_or(Reason::NotLeader));
-        self.fail_while(|since| since.after(timeout) <= now, error, effects);
+        self.fail_while(
+            |it| expiry.of(it.since, it.extra_time) <= now,
+            error,
+            effects,
+        );
     }
 
-    pub(super) fn next_timer(&self, now: Nanos, timeout: Nanos) -> Option<Nanos> {
-        let expiry = self.list.front()?.timed_from.after(timeout);
+    pub(super) fn next_timer(&self, now: Nanos, expiry: Expiry) -> Option<Nanos> {
+        let expiry = (self.list.front()).map(|it| expiry.of(it.since, it.extra_time))?;
         Some(if self.resend_at > now {
             expiry.min(self.resend_at)
         } else {

@@ -88,7 +88,7 @@ use records::Waiting;
 use requests::RequestKind;
 use retry::Jitter;
 use rpc::Rpc;
-use session::{SILENCE_MAX, Session};
+use session::{SILENCE_MAX, STUCK_AFTER, Session};
 use survey::Survey;
 
 /// The minimum delay of a log's timer, so that a timer with nothing to do cannot spin.
@@ -538,6 +538,24 @@ impl Client {
         match group {
             Some(group) => self.log(group).requests.cancel(token),
             None => self.surveys.retain(|it| !it.is(token)),
+        }
+    }
+
+    /// Ends the appends to a log that were submitted before `below`, as if they had timed out. Silent connections
+    /// are closed, because an attempt that is stuck in one could arrive much later.
+    #[doc(hidden)]
+    pub fn abandon_appends(
+        &mut self,
+        now: Nanos,
+        group: GroupId,
+        below: Nanos,
+        effects: &mut Effects,
+    ) {
+        let log = self.log(group);
+        log.abandoned_below = log.abandoned_below.max(below);
+        self.drive(now, group, effects);
+        while let Some(silent) = self.rpc.silent(now, STUCK_AFTER) {
+            self.close(now, silent, LinkFault::Silent, effects);
         }
     }
 

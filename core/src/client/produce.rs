@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use super::claim::Claim;
 use super::effects::Effects;
-use super::records::Waiting;
+use super::records::{Expiry, Waiting};
 use super::rpc::{Purpose, Rpc};
 use super::sealed::{AppendId, Parts, Sealed};
 use super::{AppendError, Sequencing};
@@ -318,10 +318,10 @@ impl Producer {
     }
 
     /// When the oldest append times out.
-    pub(super) fn expires_at(&self, timeout: Nanos) -> Option<Nanos> {
-        let oldest = self.window.front().map(|sealed| sealed.timed_from);
-        let oldest = oldest.or_else(|| self.queue.front().map(Waiting::timed_from));
-        oldest.map(|since| since.after(timeout))
+    pub(super) fn expires_at(&self, expiry: Expiry) -> Option<Nanos> {
+        let oldest = self.window.front().map(|it| (it.since, it.extra_time));
+        let oldest = oldest.or_else(|| self.queue.front().map(|it| (it.since, it.extra_time)));
+        oldest.map(|(since, extra_time)| expiry.of(since, extra_time))
     }
 
     /// When the backoff ends, if appends are waiting for it.

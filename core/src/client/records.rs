@@ -267,10 +267,21 @@ pub(super) struct Waiting {
     pub(super) extra_time: Nanos,
 }
 
-impl Waiting {
-    /// The time from which its timeout counts.
-    pub(super) fn timed_from(&self) -> Nanos {
-        self.since.after(self.extra_time)
+/// When a log's appends end without a commit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Expiry {
+    pub(super) timeout: Nanos,
+    /// The caller has given up on the appends that were submitted before this time.
+    pub(super) abandoned_below: Nanos,
+}
+
+impl Expiry {
+    /// Takes the time of an append's submission, and its extra time.
+    pub(super) fn of(self, since: Nanos, extra_time: Nanos) -> Nanos {
+        match since < self.abandoned_below {
+            true => since,
+            false => since.after(self.timeout).after(extra_time),
+        }
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) struct Sealed {
     pub(super) offset_min: u64,
     /// When the oldest record was submitted.
     pub(super) since: Nanos,
-    pub(super) timed_from: Nanos,
+    pub(super) extra_time: Nanos,
     /// The outstanding attempt. Earlier ones were answered or abandoned.
     pub(super) current: Option<Attempt>,
     pub(super) was_sent: bool,
@@ -91,7 +91,7 @@ impl Sealed {
             },
             offset_min,
             since: parts[0].since,
-            timed_from: parts[0].timed_from(),
+            extra_time: parts[0].extra_time,
             parts,
             current: None,
             was_sent: false,

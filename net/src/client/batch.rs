@@ -8,10 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringwood_core::client::{Options, Sequencing};
 use ringwood_core::frame::v2::append::Operation;
-use ringwood_core::id::Nanos;
+use ringwood_core::id::{GroupId, Nanos};
 
-use super::queue::{Content, LogQueue};
+use super::queue::{Command, Content, LogQueue};
 use super::{AppendError, Client, Message, Outcome, Pending};
+use crate::clock;
 
 /// Records that commit together, at adjacent offsets, or not at all. A batch holds up to 1 MiB. One with
 /// a larger record holds up to the log's [limit](super::admin::LogOptions::max_record_size).
@@ -230,6 +231,13 @@ impl Client {
             _ => shared.submit(queue, content, options).await,
         };
         PendingBatch { first, count }
+    }
+
+    /// Ends all appends to a log that have been submitted so far, as if they had timed out. None is sent again.
+    #[doc(hidden)]
+    pub fn abandon_appends(&self, group: GroupId) {
+        let below = clock::now().after(Nanos(1));
+        self.shared().command(Command::Abandon { group, below });
     }
 
     /// The sequence that the log's leader expects next from a producer in this epoch.

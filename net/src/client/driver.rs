@@ -164,6 +164,10 @@ impl Driver {
                     }
                     continue;
                 }
+                Command::Abandon { group, below } => {
+                    (self.core).abandon_appends(clock::now(), group, below, &mut self.effects);
+                    continue;
+                }
                 // Readers that take turns would otherwise keep the task alive.
                 _ if self.closing => continue,
                 Command::Fetch {
@@ -402,7 +406,9 @@ impl Driver {
                 }
                 Effect::Close { connection } => {
                     self.shared.closed_count.fetch_add(1, Ordering::Relaxed);
-                    self.links.remove(&connection);
+                    if let Some(link) = self.links.remove(&connection) {
+                        link.discard();
+                    }
                 }
                 Effect::Welcomed => self.on_welcomed(),
                 Effect::Appended { token, outcome } => {

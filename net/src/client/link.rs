@@ -241,6 +241,13 @@ impl Link {
         true
     }
 
+    /// Closes it, and drops the requests that the node has not received.
+    pub(super) fn discard(self) {
+        if let Stage::Open(stream) = self.stage {
+            stream.discard();
+        }
+    }
+
     /// How long the shard at the other end of a pipe polls after load; otherwise zero.
     pub(super) fn linger(&self) -> Nanos {
         match &self.stage {

@@ -236,6 +236,8 @@ pub(super) enum Command {
     },
     /// Nobody waits for this request any more.
     Cancel { group: Option<GroupId>, token: u64 },
+    /// End the appends to this log that were submitted before this time.
+    Abandon { group: GroupId, below: Nanos },
     /// Fetch metadata of at least this revision.
     Refresh { revision: u64 },
     /// End once all submitted work has finished. `ended` is dropped then.

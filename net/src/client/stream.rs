@@ -19,6 +19,17 @@ pub(super) enum Stream {
     Pipe(ClientEnd),
 }
 
+impl Stream {
+    /// After an ordinary close, the kernel would deliver the unsent bytes whenever a broken link returns.
+    pub(super) fn discard(self) {
+        if let Self::Tcp(socket) = self
+            && crate::ring::unsent_size(&socket) > Some(0)
+        {
+            let _ = socket.set_zero_linger();
+        }
+    }
+}
+
 /// Fewer bytes do not show that a node reads. The kernel of a frozen one acknowledges probes too.
 const DELIVERED_SIZE_MIN: usize = 4 << 10;
 
@@ -96,5 +107,24 @@ impl AsyncWrite for Stream {
     /// A stream is closed by dropping it.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+#[tokio::test]
+async fn a_discarded_stream_is_reset_only_if_it_has_unsent_bytes() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    for is_stuck in [false, true] {
+        let near = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let (mut far, _) = listener.accept().unwrap();
+        near.writable().await.unwrap();
+        while is_stuck && near.try_write(&[0; 1 << 16]).is_ok() {}
+        Stream::Tcp(near).discard();
+        let end = io::copy(&mut far, &mut io::sink())
+            .err()
+            .map(|it| it.kind());
+        assert_eq!(end, is_stuck.then_some(io::ErrorKind::ConnectionReset));
     }
 }

@@ -4,7 +4,7 @@ use super::{EpochBreak, Producer};
 use crate::client::AppendError;
 use crate::client::effects::{Effect, Effects};
 use crate::client::outcome::Outcome;
-use crate::client::records::Waiting;
+use crate::client::records::{Expiry, Waiting};
 use crate::client::sealed::Sealed;
 use crate::frame::code::NotCommittedReason as Reason;
 use crate::id::Nanos;
@@ -96,13 +96,21 @@ impl Producer {
         }
     }
 
-    /// Ends the appends that have waited for longer than `timeout`.
-    pub(in crate::client) fn expire(&mut self, now: Nanos, timeout: Nanos, effects: &mut Effects) {
-        let expired = |since: Nanos| since.after(timeout) <= now;
-        if self.window.front().is_some_and(|s| expired(s.timed_from)) {
+    /// Ends the appends whose time is over.
+    pub(in crate::client) fn expire(&mut self, now: Nanos, expiry: Expiry, effects: &mut Effects) {
+        let expired = |since, extra_time| expiry.of(since, extra_time) <= now;
+        if self
+            .window
+            .front()
+            .is_some_and(|s| expired(s.since, s.extra_time))
+        {
             self.restart(effects);
         }
-        while self.queue.front().is_some_and(|w| expired(w.timed_from())) {
+        while self
+            .queue
+            .front()
+            .is_some_and(|w| expired(w.since, w.extra_time))
+        {
             if let Some(waiting) = self.queue.pop_front() {
                 effects.push(Effect::Appended {
                     token: waiting.token,

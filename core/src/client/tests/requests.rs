@@ -431,6 +431,30 @@ fn extra_time_lengthens_the_timeout_of_one_append() {
 }
 
 #[test]
+fn an_abandoned_append_ends_at_once_and_is_never_sent_again() {
+    let (mut harness, a) = Harness::led_with(config(ms(30_000), 1));
+    harness.append(1);
+    harness.take_append();
+    harness.pass(ms(1_500));
+    let (now, effects) = (harness.now, &mut harness.effects);
+    harness.client.abandon_appends(now, GROUP, now, effects);
+    // The caller may still have had this one in its own queue.
+    harness.input(Input::Append {
+        group: GROUP,
+        token: 2,
+        since: Nanos(now.0 - 1),
+        records: Records::one(Bytes::new()).unwrap(),
+    });
+    harness.append(3);
+    assert_eq!(harness.outcome_of(1), Some(Outcome::Unknown));
+    assert!(matches!(
+        harness.outcome_of(2),
+        Some(Outcome::NotCommitted(_))
+    ));
+    assert_eq!((harness.outcome_of(3), &harness.closed), (None, &vec![a]));
+}
+
+#[test]
 fn stopping_ends_all_pending_requests() {
     let (mut harness, a) = Harness::led();
     harness.append(1);

@@ -126,6 +126,39 @@ fn leaderless(raw: &mut Raw) -> Vec<i32> {
 }
 
 #[test]
+fn a_batch_that_fails_for_lack_of_a_leader_is_not_sent_again() {
+    let mut brokers = Brokers::start(3, "");
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 6, 1, &[]);
+    let logs = brokers.fleet.json("log list");
+    let logs = logs["logs"].as_array().unwrap().iter();
+    let on_n3 = (logs.filter(|it| it["replicas"][0] == "n3"))
+        .filter_map(|it| it["name"].as_str()?.strip_prefix("t-")?.parse().ok());
+    // A large batch waits in a task of its own.
+    let batches: Vec<(i32, usize)> = Vec::from_iter(on_n3.zip([1, 100_000]));
+    assert_eq!(batches.len(), 2);
+    for (index, _) in &batches {
+        assert_eq!(raw.produce("t", *index, record("first")).error_code, 0);
+    }
+    brokers.fleet.signal("n3", Signal::STOP);
+    for (index, size) in &batches {
+        raw.send(9, &produce("t", *index, record(vec![b'x'; *size])));
+    }
+    for _ in &batches {
+        assert_ne!(raw.produced().error_code, 0);
+    }
+    brokers.fleet.kill("n3");
+    brokers.serve("n3");
+    for (index, _) in batches {
+        eventually("the partition takes records again", || {
+            raw.produce("t", index, record("next")).error_code == 0
+        });
+        let stored = brokers.fleet.run(&format!("read t-{index}"));
+        assert!(!stored.contains("\nx"), "{stored:.100}");
+    }
+}
+
+#[test]
 fn a_partition_without_a_quorum_fails_and_leaves_the_others_alone() {
     let mut brokers = Brokers::start(3, "");
     let mut raw = brokers.connect("n1");

@@ -12,14 +12,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::{Either, join_all};
 use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use ringwood_core::id::GroupId;
 use ringwood_core::log::block::batch::{self as kafka, TRANSACTIONAL};
 use ringwood_core::topology::Level;
-use ringwood_net::client::{AppendError, Committed, PendingBatch};
+use ringwood_net::client::{AppendError, PendingBatch};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
@@ -62,17 +61,23 @@ pub(crate) struct Producer<'a> {
     streams: BTreeMap<StreamId, Rc<Stream>>,
 }
 
-/// A batch that is on its way.
-struct InFlight {
+/// Where a batch goes.
+#[derive(Clone)]
+struct Target {
     log: String,
     group: GroupId,
+    /// The batch belongs to a transaction whose sequences start at 0.
+    must_start_at_0: bool,
+}
+
+/// A batch that is on its way.
+struct InFlight {
+    target: Target,
     /// For an idempotent producer: its stream, and the batch's sequence.
     sequenced: Option<(Rc<Stream>, u64)>,
     count: u64,
     append_time: Option<i64>,
-    /// It belongs to a transaction whose sequences start at 0.
-    must_start_at_0: bool,
-    commit: Either<PendingBatch, JoinHandle<Result<Committed, AppendError>>>,
+    commit: Either<PendingBatch, JoinHandle<Result<u64, Error>>>,
 }
 
 /// A request whose batches are on their way.
@@ -107,7 +112,7 @@ impl<'a> Producer<'a> {
 
     pub(crate) async fn submit(
         &mut self,
-        cluster: &Cluster,
+        cluster: &Rc<Cluster>,
         user: &User,
         request: Produce,
         added: Result<(), Code>,
@@ -186,7 +191,7 @@ impl<'a> Producer<'a> {
 
     async fn submit_batch(
         &mut self,
-        cluster: &Cluster,
+        cluster: &Rc<Cluster>,
         to: Destination,
         (log, rules): (String, &Rules),
         may_write: impl Fn() -> Result<(), Code>,
@@ -276,20 +281,29 @@ impl<'a> Producer<'a> {
             }
         }
         let pending = partition.append(append).await;
+        let target = Target {
+            log,
+            group,
+            must_start_at_0,
+        };
         let commit = match size <= covered_size {
             true => Either::Left(pending),
             // A task of its own frees the memory at the commit, also if the client reads no replies.
-            false => Either::Right(spawn_local(pending.inspect(move |_| drop(charge)))),
+            false => {
+                let (cluster, target) = (Rc::clone(cluster), target.clone());
+                Either::Right(spawn_local(async move {
+                    let _charge = charge;
+                    target.commit(&cluster, pending).await
+                }))
+            }
         };
         Ok(InFlight {
-            log,
-            group,
+            target,
             sequenced: stream
                 .zip(position)
                 .map(|((stream, _), it)| (stream, it.sequence)),
             count: batch.count().into(),
             append_time: rules.has_append_times.then_some(now),
-            must_start_at_0,
             commit,
         })
     }
@@ -319,26 +333,50 @@ impl<'a> Producer<'a> {
     }
 }
 
+impl Target {
+    /// Returns the batch's offset. Once the partition has no leader, its appends are abandoned. They would otherwise
+    /// hold memory, and could be stored behind the records that their producers send next.
+    async fn commit(&self, cluster: &Cluster, mut pending: PendingBatch) -> Result<u64, Error> {
+        let early = cluster.unless_leaderless(&self.log, &mut pending).await;
+        let is_abandoned = early.is_none();
+        let result = match early {
+            Some(result) => result,
+            None => {
+                cluster.client().abandon_appends(self.group);
+                pending.await
+            }
+        };
+        let error = error_of(match result {
+            Ok(committed) => return Ok(committed.offset),
+            // Its earlier batches are lost, as with a deleted topic, so a retry could never succeed.
+            Err(AppendError::UnknownProducer) if self.must_start_at_0 => {
+                AppendError::SequenceGap { expected: 0 }
+            }
+            Err(error) => error,
+        });
+        match error.0 {
+            Code::RequestTimedOut if is_abandoned || cluster.is_leaderless(&self.log) => {
+                Err(Error::new(
+                    Code::NotEnoughReplicasAfterAppend,
+                    "the partition has lost its quorum; the batch may still be stored",
+                ))
+            }
+            _ => Err(error),
+        }
+    }
+}
+
 impl InFlight {
     async fn finish(
         self,
         cluster: &Cluster,
         gaps: &Gaps,
     ) -> Result<PartitionProduceResponse, Error> {
-        let commit = match self.commit {
-            Either::Left(pending) => pending.map(Ok).left_future(),
-            Either::Right(task) => task.right_future(),
-        };
-        let result = match cluster.unless_leaderless(&self.log, commit).await {
-            // Its earlier batches are lost, as with a deleted topic, so a retry could never succeed.
-            Some(Ok(Err(AppendError::UnknownProducer))) if self.must_start_at_0 => {
-                Err(error_of(AppendError::SequenceGap { expected: 0 }))
-            }
-            Some(Ok(result)) => result.map(|it| it.offset).map_err(error_of),
-            _ => Err(Error::new(
-                Code::NotEnoughReplicasAfterAppend,
-                "the partition has lost its quorum; the batch may still be stored",
-            )),
+        let result = match self.commit {
+            Either::Left(pending) => self.target.commit(cluster, pending).await,
+            Either::Right(task) => task
+                .await
+                .unwrap_or_else(|_| Err(Code::RequestTimedOut.into())),
         };
         let offset = match (result, &self.sequenced) {
             (result, None) => result?,
@@ -349,12 +387,12 @@ impl InFlight {
             (Err(error), Some((stream, sequence))) => {
                 let has_peers = cluster.topology().nodes.len() > 1;
                 let may_close = || has_peers && gaps.insert(stream.id, *sequence, Instant::now());
-                let is_restored = !cluster.restores(&self.log).is_empty();
+                let is_restored = !cluster.restores(&self.target.log).is_empty();
                 return Err(stream.settle(*sequence, error, may_close, is_restored));
             }
         };
         let start = cluster
-            .start_offset(&self.log, self.group, offset + self.count)
+            .start_offset(&self.target.log, self.target.group, offset + self.count)
             .await;
         let mut it = PartitionProduceResponse::default();
         it.base_offset = offset.cast_signed();
