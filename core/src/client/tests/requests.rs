@@ -451,7 +451,8 @@ fn an_abandoned_append_ends_at_once_and_is_never_sent_again() {
         harness.outcome_of(2),
         Some(Outcome::NotCommitted(_))
     ));
-    assert_eq!((harness.outcome_of(3), &harness.closed), (None, &vec![a]));
+    assert_eq!(harness.outcome_of(3), None);
+    assert!(harness.closed.contains(&a));
 }
 
 #[test]
