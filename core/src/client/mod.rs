@@ -541,8 +541,8 @@ impl Client {
         }
     }
 
-    /// Ends the appends to a log that were submitted before `below`, as if they had timed out. Silent connections
-    /// are closed, because an attempt that is stuck in one could arrive much later.
+    /// Ends the appends to a log that were submitted before `below`, as if they had timed out. A silent connection
+    /// that carries one of them is closed, because that attempt could arrive much later.
     #[doc(hidden)]
     pub fn abandon_appends(
         &mut self,
@@ -554,8 +554,8 @@ impl Client {
         let log = self.log(group);
         log.abandoned_below = log.abandoned_below.max(below);
         self.drive(now, group, effects);
-        while let Some(silent) = self.rpc.silent(now, STUCK_AFTER) {
-            self.close(now, silent, LinkFault::Silent, effects);
+        while let Some(stuck) = self.rpc.silent_with_append(now, STUCK_AFTER, group) {
+            self.close(now, stuck, LinkFault::Silent, effects);
         }
     }
 

@@ -340,6 +340,22 @@ impl Rpc {
         silent.map(|it| it.connection).min()
     }
 
+    /// Like [`silent`](Self::silent), among the connections with an unanswered append to a log.
+    pub(super) fn silent_with_append(
+        &self,
+        now: Nanos,
+        silence: Nanos,
+        group: GroupId,
+    ) -> Option<ConnectionId> {
+        let appends = self.outstanding.values().filter(
+            |it| matches!(it.1, Purpose::Append(to, _) | Purpose::Direct(to) if to == group),
+        );
+        let is_silent = |at: usize| self.awaiting[at].still_since.after(silence) <= now;
+        (appends.map(|it| it.0))
+            .filter(|it| self.position(*it).is_some_and(is_silent))
+            .min()
+    }
+
     /// The earliest time since which a connection with outstanding requests has made no progress.
     pub(super) fn oldest_awaiting(&self) -> Option<Nanos> {
         self.awaiting.iter().map(|it| it.still_since).min()

@@ -56,7 +56,7 @@ impl Batch {
     /// Lengthens the client's append timeout for this batch.
     #[doc(hidden)]
     pub fn with_extra_time(mut self, time: Duration) -> Self {
-        self.options.extra_time = Nanos(time.as_nanos() as u64);
+        self.options.extra_time = super::nanos(time);
         self
     }
 
