@@ -86,8 +86,8 @@ impl Host for Leader {
     }
 
     async fn fill(&self, builder: &mut Builder, end: u64) -> Result<bool, String> {
-        let mut pages = self.client.pages(self.tier.group, Isolation::Archiver);
-        match self.client.fill_object(&mut pages, builder, end).await {
+        let filled = (self.client).fill_object(self.tier.group, builder, end, Isolation::Archiver);
+        match filled.await {
             Ok(()) => Ok(true),
             Err(FetchError::Trimmed { .. } | FetchError::UnknownLog) => Ok(false),
             Err(error) => Err(format!(

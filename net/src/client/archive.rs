@@ -6,8 +6,9 @@ use futures_util::TryStreamExt;
 use ringwood_core::archive::{Builder, Import, ImportError, Imported};
 use ringwood_core::catalog::call::{CallError, Local};
 use ringwood_core::catalog::{Check, Refusal};
-use ringwood_core::client::Fragments;
+use ringwood_core::client::{Fragments, Isolation};
 use ringwood_core::frame::v2::CALL_SIZE_MAX;
+use ringwood_core::id::GroupId;
 use tokio::time::{Instant, sleep};
 
 use super::{CatalogError, Client, FetchError, Pages};
@@ -18,8 +19,20 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 #[doc(hidden)]
 impl Client {
-    /// Adds a log's blocks until the object is full or reaches `end`. After an error, discard the object.
+    /// Like [`fill_from_pages`](Self::fill_from_pages), with a reader that serves only this object.
     pub async fn fill_object(
+        &self,
+        log: GroupId,
+        object: &mut Builder,
+        end: u64,
+        isolation: Isolation,
+    ) -> Result<(), FetchError> {
+        let mut pages = self.pages(log, isolation);
+        self.fill_from_pages(&mut pages, object, end).await
+    }
+
+    /// Adds a log's blocks until the object is full or reaches `end`. After an error, discard the object.
+    pub async fn fill_from_pages(
         &self,
         pages: &mut Pages,
         object: &mut Builder,

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
+use std::panic::RefUnwindSafe;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker, ready};
@@ -38,6 +39,9 @@ struct Woken {
     logs: Mutex<BTreeSet<Arc<str>>>,
     task: AtomicWaker,
 }
+
+// The released `FetchSet` has this trait, which `AtomicWaker` lacks. Each call registers its waker anew.
+impl RefUnwindSafe for Woken {}
 
 /// The waker of one log.
 struct Alarm(Arc<str>, Arc<Woken>);

@@ -214,7 +214,9 @@ async fn a_far_reader_has_several_fetches_in_flight_and_wastes_little() {
     let (mut pages, mut from) = (far.pages(far.log_id("a").unwrap(), Isolation::None), 0);
     while from < 400 {
         let mut object = Builder::new(from, 2_500_000);
-        far.fill_object(&mut pages, &mut object, 400).await.unwrap();
+        far.fill_from_pages(&mut pages, &mut object, 400)
+            .await
+            .unwrap();
         from = object.end();
     }
     for counts in [counts, COUNTS.take()] {

@@ -330,7 +330,9 @@ impl Backup<'_> {
         let mut pages = self.client.pages(group, Isolation::None);
         while from < part.end {
             let mut object = Builder::new(from, OBJECT_SIZE);
-            let filled = self.client.fill_object(&mut pages, &mut object, part.end);
+            let filled = self
+                .client
+                .fill_from_pages(&mut pages, &mut object, part.end);
             filled.await.map_err(Stop::Fetch)?;
             let (run, time) = (self.manifest.run, self.now() / 1000);
             let copy = self.manifest.logs.entry(group).or_default();
