@@ -242,13 +242,11 @@ impl Case {
         let later_leader_count = experiment.leader_count;
         experiment.set_all_blocked(is_cut, false);
         experiment.append_everywhere();
-        // The nodes may have become idle. If an election fails, the next one then follows the idle timeout.
-        let healing_limit = limit.after(experiment.cluster.timeout());
         Outcome {
             timeout,
             live_after,
             later_leader_count,
-            healed_after: experiment.wait(healing_limit),
+            healed_after: experiment.wait(limit),
         }
     }
 }
