@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, btree_map};
 
 use super::timer::Timer;
-use super::{After, Loss, Message, Outbox, Output, Raft, RoleState, quorum};
+use super::{After, Loss, Message, Outbox, Output, Raft, RoleState, Timeouts, quorum};
 use crate::bugs::{self, Bug};
 use crate::id::{Index, Nanos, NodeId, Term};
 use crate::log::HardState;
@@ -90,6 +90,29 @@ impl Raft {
             self.timers
                 .set(Timer::Election, now.after(self.random.below(spread)));
         }
+    }
+
+    /// Shortens the current wait of a leaderless replica to what it would be with the election timeout `election`.
+    pub(crate) fn expedite_election(&mut self, now: Nanos, election: Nanos) {
+        self.pass(now);
+        let usual = self.timeouts;
+        if self.leader.is_none() && election < usual.election {
+            self.timeouts = Timeouts {
+                election,
+                spread: Timeouts::spread_of(election, usual.rtt),
+                ..usual
+            };
+            self.shorten_leaderless_wait();
+            self.timeouts = usual;
+        }
+    }
+
+    pub(super) fn shorten_leaderless_wait(&mut self) {
+        let span = match self.role {
+            RoleState::Candidate(_) => self.vote_timeout(),
+            _ => self.election_timeout(),
+        };
+        self.timers.expedite(Timer::Election, self.now.after(span));
     }
 
     pub(super) fn on_election_timeout(&mut self, out: &mut Outbox) {

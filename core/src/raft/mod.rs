@@ -445,11 +445,7 @@ impl Raft {
             self.timers
                 .set(Timer::Election, heard_at.after(self.election_timeout()));
         } else {
-            let span = match self.role {
-                RoleState::Candidate(_) => self.vote_timeout(),
-                _ => self.election_timeout(),
-            };
-            self.timers.expedite(Timer::Election, self.now.after(span));
+            self.shorten_leaderless_wait();
         }
         self.timers
             .expedite(Timer::Report, self.now.after(timeouts.election));

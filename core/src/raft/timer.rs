@@ -37,6 +37,11 @@ impl Timeouts {
         rtt: Nanos(0),
     };
 
+    /// The jitter for an election timeout. It lets one candidate finish before the next starts.
+    pub(crate) fn spread_of(election: Nanos, rtt: Nanos) -> Nanos {
+        Nanos((election.0 / 2).max(4 * rtt.0))
+    }
+
     /// The delay between successive candidates after their leader has failed. It allows a few round
     /// trips and a disk write, so that one election can finish before the next starts.
     pub(super) fn rank_step(&self) -> Nanos {

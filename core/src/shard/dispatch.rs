@@ -276,7 +276,7 @@ impl Shard {
                     // Its election timer may change.
                     self.replicas.groups.wake(slot);
                 }
-                self.replication().challenge_leader(group);
+                self.replication().on_client_waiting(slot);
             }
             return match message {
                 Message::Append(body) => {

@@ -6,6 +6,7 @@ use crate::frame::Lane;
 use crate::frame::v2::{self, Probe};
 use crate::id::{GroupId, Nanos, NodeId};
 use crate::raft::Membership;
+use crate::shard::common::Slot;
 use crate::topology::Level;
 
 const CHECK_INTERVAL: Nanos = Nanos::from_millis(100);
@@ -61,6 +62,19 @@ impl Replication<'_> {
             && let Some(leader) = self.replicas.groups[slot].raft().leader()
         {
             self.peers.liveness.challenge(self.cx.now, leader);
+        }
+    }
+
+    /// A client has turned to a replica that does not lead. The idle timeout must not keep it waiting.
+    pub(crate) fn on_client_waiting(&mut self, slot: Slot) {
+        let (now, group) = (self.cx.now, &self.replicas.groups[slot]);
+        if group.raft().leader().is_some() {
+            self.challenge_leader(group.id());
+        } else if self.peers.liveness.is_idle(now) && !group.is_stopped() {
+            let timeout = (self.peers.liveness).busy_timeout(now, group.raft().membership());
+            self.replicas.groups.wake(slot);
+            self.replicas()
+                .notify_raft(slot, |raft, _| raft.expedite_election(now, timeout));
         }
     }
 

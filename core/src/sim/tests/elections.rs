@@ -5,6 +5,7 @@ use crate::id::Nanos;
 use crate::raft::Raft;
 use crate::shard::Shard;
 use crate::sim::check::fixtures;
+use crate::sim::graphs::{Case, Graph};
 use crate::sim::report::trace::Trace;
 use crate::sim::world::World;
 use crate::sim::{
@@ -94,6 +95,24 @@ fn an_idle_cluster_fails_over_quickly_when_a_client_waits() {
     assert!(shards(&world).all(|shard| shard.timeouts().election == millis(800)));
     let span = world.fail_over();
     assert!(span < millis(200), "{span}");
+}
+
+#[test]
+fn an_idle_cluster_retries_a_failed_election_quickly_when_a_client_waits() {
+    // Once these graphs heal, the outdated node campaigns first, and loses.
+    let graphs = Graph::undirected(5);
+    for links in [0b00_0100_0000, 0b00_0101_0000, 0b10_0000_0001] {
+        let case = Case {
+            graph: graphs[links].clone(),
+            leader: 0,
+            stale: Some(1),
+        };
+        let span = case.play().healed_after;
+        assert!(
+            span.is_some_and(|span| span < millis(200)),
+            "{case:?}: {span:?}"
+        );
+    }
 }
 
 #[test]

@@ -218,10 +218,18 @@ impl Liveness {
             (election, reason) = (max, TimeoutReason::Ceiling);
         }
         SetTimeouts {
-            timeouts: timeouts(election, Nanos((election.0 / 2).max(4 * rtt.0)), rtt),
+            timeouts: timeouts(election, Timeouts::spread_of(election, rtt), rtt),
             reason,
             measured: measured.0.min(max),
         }
+    }
+
+    /// The election timeout that a replica set would have under load.
+    pub(crate) fn busy_timeout(&self, now: Nanos, members: Membership<'_>) -> Nanos {
+        let set = self.sets.get(members.members()).unwrap_or(&self.overall);
+        let links = members.others().filter_map(|peer| self.links.get(&peer));
+        let outage_at = links.filter_map(|link| link.outage_at).max();
+        set.measured.max(self.back_off.floor(now, outage_at))
     }
 
     pub(crate) fn tuning(&self) -> Tuning {
