@@ -5,7 +5,7 @@
 //! | entry | contents |
 //! | --- | --- |
 //! | `TIME-recovery` | the whole node |
-//! | `TIME-log-G-segment-N` | one segment, with its map, its shared files and their tables |
+//! | `TIME-log-G-segment-N` | one segment, with its map, and the shared files that may hold its blocks, with their tables |
 //!
 //! The journal and the files beside it are overwritten in place, so they are copied. All others get hard links: their
 //! durable bytes never change, and a file with a second name is neither reused nor punched.
@@ -20,8 +20,9 @@ use std::time::SystemTime;
 
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::SECTOR_SIZE;
+use ringwood_core::log::segment::span::SpanList;
 use ringwood_core::pack::Segment;
-use ringwood_core::shared::{Name, Span};
+use ringwood_core::shared::{Name, ReadDisk, Span};
 use rustix::io::Errno;
 
 use super::segments::relative_path;
@@ -35,6 +36,8 @@ use crate::clock;
 pub const SET_ASIDE_DIRECTORY: &str = "set-aside";
 
 const NODE_LABEL: &str = "recovery";
+/// In a segment's entry: a decimal number above that of each shared file at the time. Later files hold later blocks.
+const NEXT_FILE_NAME: &str = "next-file";
 
 fn segment_label((group, number): Segment) -> String {
     relative_path(group, number, "").replace('/', "-")
@@ -99,6 +102,35 @@ fn segment_entries(shard: &Path) -> impl Iterator<Item = (Segment, PathBuf)> + u
         let segment = (GroupId(group.parse().ok()?), number.parse().ok()?);
         Some((segment, entry))
     })
+}
+
+/// The segments that a shared file may have blocks of.
+enum Owners {
+    Listed(Vec<Segment>),
+    /// The file's table is lost.
+    Any,
+}
+
+impl Owners {
+    fn of(shard: &Path, file: u64) -> Self {
+        let table = fs::read(shard.join(shared_path(Name::Table(file))));
+        match table.ok().and_then(|it| SpanList::decode(&it)) {
+            Some(list) => Self::Listed(list.spans.iter().map(|it| it.segment).collect()),
+            None if shard.join(shared_path(Name::Shared(file))).exists() => Self::Any,
+            None => Self::Listed(Vec::new()),
+        }
+    }
+
+    fn include(&self, segment: Segment) -> bool {
+        match self {
+            Self::Listed(segments) => segments.contains(&segment),
+            Self::Any => true,
+        }
+    }
+}
+
+fn shared_files(directory: &Path) -> Result<BTreeSet<u64>, DiskError> {
+    (SharedReader(directory.to_owned()).shared_files()).map(BTreeSet::from_iter)
 }
 
 /// The bytes that deleting the entries of these shards would free.
@@ -227,10 +259,9 @@ impl Entry<'_> {
         &mut self,
         [source, shared]: [&Path; 2],
         segment: Segment,
-        spans: &[Span],
+        files: &BTreeSet<u64>,
     ) -> io::Result<()> {
-        let files = BTreeSet::from_iter(spans.iter().map(|it| it.file)).into_iter();
-        let files = files.flat_map(|it| [Name::Shared(it), Name::Table(it)]);
+        let files = (files.iter()).flat_map(|it| [Name::Shared(*it), Name::Table(*it)]);
         for name in files.map(shared_path) {
             let from = [source, shared][usize::from(shared.join(&name).exists())];
             self.link(&from.join(&name), name.as_ref())?;
@@ -285,14 +316,22 @@ impl Directory {
         })
     }
 
-    /// Sets a segment aside. Call it before these spans are cancelled.
+    /// Sets a segment aside. Call it before these spans are cancelled. They are not all if a table or the map is lost.
     pub(super) fn set_aside_segment(
         &self,
         segment: Segment,
         spans: &[Span],
     ) -> Result<PathBuf, DiskError> {
+        let mut files = shared_files(&self.path)?;
+        let newest = files.iter().chain(spans.iter().map(|it| &it.file)).max();
+        let next_file = newest.map_or(0, |it| it.saturating_add(1));
+        files.retain(|it| Owners::of(&self.path, *it).include(segment));
+        files.extend(spans.iter().map(|it| it.file));
         let fill = |entry: &mut Entry<'_>| {
-            entry.add_segment([&self.path; 2].map(AsRef::as_ref), segment, spans)
+            entry.add_segment([&self.path; 2].map(AsRef::as_ref), segment, &files)?;
+            let file = entry.create(NEXT_FILE_NAME.as_ref())?;
+            file.write_all_at(next_file.to_string().as_bytes(), 0)?;
+            file.sync_all()
         };
         self.set_aside(&segment_label(segment), fill)
     }
@@ -315,9 +354,7 @@ impl Directory {
     /// `Io`.
     #[doc(hidden)]
     pub fn returned_segments(&self) -> Result<BTreeSet<Segment>, DiskError> {
-        for (segment, entry) in segment_entries(&self.path) {
-            self.keep_returned(segment, &entry)?;
-        }
+        self.keep_returned(&shared_files(&self.path)?)?;
         let is_changed = |(_, entry): &(Segment, PathBuf)| {
             let marked_at = entry.metadata().and_then(|it| it.modified()).ok();
             let mut is_changed = false;
@@ -334,30 +371,43 @@ impl Directory {
 
     /// Call it before a shared file loses any bytes. An operator may have put it back while the node ran.
     pub(super) fn keep_if_returned(&self, file: u64) -> Result<(), DiskError> {
-        let table = shared_path(Name::Table(file));
-        (segment_entries(&self.path).filter(|(_, entry)| entry.join(&table).exists()))
-            .try_for_each(|(segment, entry)| self.keep_returned(segment, &entry))
+        self.keep_returned(&BTreeSet::from([file]))
     }
 
-    /// Adds an entry if the shard has another copy of one of this entry's shared files.
-    fn keep_returned(&self, segment: Segment, entry: &Path) -> Result<(), DiskError> {
-        let reader = SharedReader(entry.to_owned());
-        let spans = reader.open()?.load(&reader, segment)?;
-        let entries = set_aside_segments(&self.path, segment);
-        let is_returned = |span: &&Span| {
-            let name = shared_path(Name::Shared(span.file));
-            let inode = |it: &PathBuf| it.join(&name).metadata().ok().map(|it| it.ino());
-            inode(&self.path).is_some_and(|own| entries.iter().all(|it| inode(it) != Some(own)))
-        };
-        let returned = Vec::from_iter(spans.iter().filter(is_returned));
-        if !returned.is_empty() {
-            let fill = |new: &mut Entry<'_>| new.add_segment([entry, &self.path], segment, &spans);
-            let new = self.set_aside(&segment_label(segment), fill)?;
-            let _ = File::open(new).and_then(|it| it.set_modified(SystemTime::UNIX_EPOCH));
+    /// Repeats each entry that lacks one of these shared files or its table, although it may hold the segment's blocks.
+    fn keep_returned(&self, files: &BTreeSet<u64>) -> Result<(), DiskError> {
+        let entries = Vec::from_iter(segment_entries(&self.path));
+        if entries.is_empty() {
+            return Ok(());
         }
-        // Without its table, the node could never free the file.
-        for table in returned.iter().map(|it| shared_path(Name::Table(it.file))) {
-            let _ = fs::hard_link(entry.join(&table), self.path.join(&table));
+        let owners = Vec::from_iter(files.iter().map(|it| (*it, Owners::of(&self.path, *it))));
+        for (segment, entry) in &entries {
+            let next_file = fs::read_to_string(entry.join(NEXT_FILE_NAME)).ok();
+            let next_file = next_file.and_then(|it| it.parse().ok()).unwrap_or(0);
+            let is_new = |name: Name| {
+                let inode = |it: &Path| Some(it.join(shared_path(name)).metadata().ok()?.ino());
+                let mut own_entries = entries.iter().filter(|it| it.0 == *segment);
+                inode(&self.path).is_some_and(|own| own_entries.all(|it| inode(&it.1) != Some(own)))
+            };
+            let is_returned = |(file, owners): &&(u64, Owners)| {
+                (*file < next_file && owners.include(*segment))
+                    && (is_new(Name::Shared(*file)) || is_new(Name::Table(*file)))
+            };
+            let returned = Vec::from_iter(owners.iter().filter(is_returned).map(|it| it.0));
+            if returned.is_empty() {
+                continue;
+            }
+            let mut files = shared_files(entry)?;
+            files.extend(&returned);
+            let new = self.set_aside(&segment_label(*segment), |new| {
+                new.add_segment([entry, &self.path], *segment, &files)?;
+                new.link(&entry.join(NEXT_FILE_NAME), NEXT_FILE_NAME.as_ref())
+            })?;
+            let _ = File::open(new).and_then(|it| it.set_modified(SystemTime::UNIX_EPOCH));
+            // Without its table, the node could never free the file.
+            for table in returned.iter().map(|it| shared_path(Name::Table(*it))) {
+                let _ = fs::hard_link(entry.join(&table), self.path.join(&table));
+            }
         }
         Ok(())
     }

@@ -248,3 +248,38 @@ fn files_that_are_put_back_in_a_hurry_restore_lost_blocks() {
         });
     }
 }
+
+#[test]
+fn a_table_that_is_put_back_after_a_rebuild_restores_lost_blocks() {
+    for suffixes in [&["table"][..], &["table", "journal"]] {
+        let mut fleet = Fleet::start(1, "--logs a --shards 1");
+        let shared = fleet.dir("n1/shared");
+        wait_for("the node has shared two files", || {
+            fleet.run("append a --count 800 --size 32KiB");
+            (list(&shared).len() >= 4).then_some(())
+        });
+        let records = fleet.run("read a");
+        fleet.running.clear();
+        let oldest = list(&shared).remove(0);
+        let files = suffixes
+            .iter()
+            .map(|it| (oldest.with_extension(it), fleet.dir(it)));
+        let files = Vec::from_iter(files);
+        (files.iter()).for_each(|(place, away)| fs::rename(place, away).unwrap());
+
+        fleet.serve("n1", "");
+        eventually("the node has given the blocks up", || {
+            fleet.output("scrub --wait");
+            !entries(&fleet.dir("n1")).is_empty()
+        });
+        fleet.await_alarm("are lost in segment 0");
+        for (place, away) in files {
+            fleet.running.clear();
+            fs::rename(away, place).unwrap();
+            fleet.serve("n1", "");
+        }
+        eventually("all records are readable", || {
+            fleet.output("read a").stdout == records.as_bytes()
+        });
+    }
+}
