@@ -69,6 +69,11 @@ fn a_leader_that_late_votes_elect_does_no_harm() {
 }
 
 #[test]
+fn the_only_possible_leader_is_elected_after_its_longest_wait_for_votes() {
+    assert!(play(35903).commits > 0);
+}
+
+#[test]
 fn membership_changes_are_safe_and_finish() {
     if let Some(seed) = single_seed() {
         return println!("{:?}", operator::play(seed));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 use ringwood_core::id::{GroupId, Index, Nanos, NodeId};
-use ringwood_core::raft::{Message, Output, Timeouts};
+use ringwood_core::raft::{Message, Output, Role, Timeouts};
 
 use super::host::{Did, Host, Wire, node};
 use super::oracle::Oracle;
@@ -565,7 +565,13 @@ impl World {
                 self.crash(host);
             }
         }
-        self.run_until(self.now + 10 * span);
+        // After lost elections, a candidate waits up to 3 s for votes whose requests the network has dropped.
+        let up = (0..self.hosts.len()).filter(|host| self.is_up(*host));
+        let rafts = up.map(|host| self.hosts[host].raft());
+        let candidates = rafts.filter(|raft| raft.role() == Role::Candidate);
+        let retry_at = candidates.map(|raft| raft.deadline().0).max().unwrap_or(0);
+        assert!(retry_at <= self.now + 3_000 * MILLI + span);
+        self.run_until((self.now + 10 * span).max(retry_at + span));
         let leader_count = self.leaders().len();
         assert_eq!(leader_count, 1, "one leader without a minority");
         for host in 0..self.hosts.len() {
