@@ -165,13 +165,15 @@ impl SegmentMap {
     }
 
     /// The first segment to keep for a log that starts at `start`. Its state must be known, because
-    /// it serves as the snapshot.
+    /// it serves as the snapshot. If no candidate's is, it is the segment that holds `start`: only a
+    /// first segment is rebuilt from a peer's snapshot, and peers may have trimmed the earlier ones.
     pub(crate) fn number_at(&self, start: Offset) -> u32 {
         let is_before = |file: &SegmentFile| file.header.first_offset <= start;
         let count = self.files.partition_point(is_before);
-        let mut known = self.files.iter().take(count).rev();
-        let known = known.find(|file| file.header.state.is_known());
-        known.map_or(self.first_number(), |file| file.header.segment)
+        let mut candidates = self.files.iter().take(count).rev();
+        let known = candidates.clone().find(|file| file.header.state.is_known());
+        let first = known.or_else(|| candidates.next());
+        first.map_or(self.first_number(), |file| file.header.segment)
     }
 
     pub(crate) fn release_below(&mut self, number: u32) {

@@ -524,3 +524,17 @@ fn every_storage_fault_is_harmless_repaired_or_refused() {
         "the matrix lacks repaired or refused cases"
     );
 }
+
+#[test]
+fn a_stale_journal_that_names_only_trimmed_segments_is_repaired() {
+    let (base, old) = make_base(5);
+    let case = Case {
+        kind: Kind::Journal,
+        damage: Damage::Stale,
+        target: Target::Two,
+        timing: Timing::Stopped,
+        hits: vec![(1, File::Journal(1), 0), (2, File::Journal(0), 4)],
+        loses_ends: false,
+    };
+    assert_eq!(play(&base, &old, &case).0, Outcome::Repaired);
+}
