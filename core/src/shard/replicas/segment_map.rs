@@ -164,9 +164,9 @@ impl SegmentMap {
         self.files.len() > 1
     }
 
-    /// The first segment to keep for a log that starts at `start`. Its state must be known, because
-    /// it serves as the snapshot. If no candidate's is, it is the segment that holds `start`: only a
-    /// first segment is rebuilt from a peer's snapshot, and peers may have trimmed the earlier ones.
+    /// The first segment to keep for a log that starts at `start`. It serves as the snapshot, so it
+    /// is the latest one up to `start` whose state is known. Without such a segment, it is the one
+    /// that holds `start`, because only a first segment is rebuilt from a peer's snapshot.
     pub(crate) fn number_at(&self, start: Offset) -> u32 {
         let is_before = |file: &SegmentFile| file.header.first_offset <= start;
         let count = self.files.partition_point(is_before);
