@@ -155,24 +155,31 @@ fn hundreds_of_consumers_that_stop_reading_delay_no_replay() {
         raw.produce("t", 0, record(vec![7; 1_000_000]));
     }
     (brokers.fleet).run("append t-1 --count 2 --size 1000000");
-    let stall = |partition| {
+    let stall = |partition, count| {
         let mut request = fetch("t", &[0], 1 << 20);
         request.topics[0].partitions[0].partition = partition;
         let connect = |_| Raw::connect_with_small_buffers(&brokers.addresses["n1"]);
-        let mut stalled = Vec::from_iter((0..200).map(connect));
+        let mut stalled = Vec::from_iter((0..count).map(connect));
         stalled.iter_mut().for_each(|it| it.send(12, &request));
         stalled
     };
     let metric = |name: &str| scrape(&http)[name];
     // Stored batches stay in the cache, so they take none of the listener's memory.
-    let _borrowing = stall(0);
-    eventually("all have their responses", || {
-        metric("kafka_fetched_bytes_total{path=\"shared\"}") > 190e6
-    });
+    // Each wave fits in the share. A consumer that waits for memory may get an empty response, and these ask only once.
+    let mut borrowing = Vec::new();
+    while borrowing.len() < 200 {
+        borrowing.extend(stall(0, 40));
+        eventually("all have their responses", || {
+            metric("kafka_fetched_bytes_total{path=\"shared\"}") >= borrowing.len() as f64 * 1e6
+        });
+        eventually("their memory is free again", || {
+            metric("kafka_memory_bytes{for=\"records\"}") < 1e6
+        });
+    }
     assert_eq!(metric("kafka_stalled_consumers_total") as u64, 0);
 
     // Native records are encoded for each consumer.
-    let _holding = stall(1);
+    let _holding = stall(1, 200);
     eventually("the share is used up", || {
         metric("kafka_memory_bytes{for=\"records\"}") > 60e6
     });
